@@ -1,4 +1,4 @@
--- sequential_inbox 0.4.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
+-- sequential_inbox 0.5.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
 -- It installs the inbox into the current schema, without an extension and without superuser rights. Running a newer file
 -- again upgrades an installation and keeps all data. docs/managed.md explains the rest.
@@ -20,10 +20,10 @@ BEGIN
             HINT = 'Use the extension. It contains everything that this file installs.';
     ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
         EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
-        IF string_to_array(installed, '.')::integer[] > string_to_array('0.4.0', '.')::integer[] THEN
+        IF string_to_array(installed, '.')::integer[] > string_to_array('0.5.0', '.')::integer[] THEN
             RAISE object_not_in_prerequisite_state USING
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
-                DETAIL = 'This file has version 0.4.0.',
+                DETAIL = 'This file has version 0.5.0.',
                 HINT = 'Run the file of that version.';
         END IF;
     END IF;
@@ -34,7 +34,7 @@ BEGIN
     FOREACH statement IN ARRAY regexp_split_to_array(replace($script$
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
-LANGUAGE sql RETURN '0.4.0';
+LANGUAGE sql RETURN '0.5.0';
 COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
 
 -- A session can only switch its notifications off. All other settings are in the table inbox_setting.

@@ -8,8 +8,11 @@ use std::collections::BTreeSet;
 use inbox_test_support::{Database, inbox::Session};
 
 const INBOX_SQL: &str = include_str!("../client/inbox.sql");
-const RELEASED_INBOX_SQL: [&str; 1] = [include_str!("../sql/released/inbox--0.3.0.sql")];
-const RELEASED: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+const RELEASED_INBOX_SQL: [&str; 2] = [
+    include_str!("../sql/released/inbox--0.3.0.sql"),
+    include_str!("../sql/released/inbox--0.4.0.sql"),
+];
+const RELEASED: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 /// All settings of released versions, with their types. `notify` was a bool: it still accepts the same values, and can be
 /// empty now.

@@ -13,10 +13,13 @@ use inbox_test_support::{
     retention::{claim, try_claim},
 };
 
-const RELEASED: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+const RELEASED: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 const INBOX_SQL: &str = include_str!("../client/inbox.sql");
-const RELEASED_INBOX_SQL: [&str; 1] = [include_str!("../sql/released/inbox--0.3.0.sql")];
+const RELEASED_INBOX_SQL: [&str; 2] = [
+    include_str!("../sql/released/inbox--0.3.0.sql"),
+    include_str!("../sql/released/inbox--0.4.0.sql"),
+];
 
 /// Creates [`CONSUMER_ROLE`]. Several tests do so at the same time.
 const CREATE_ROLE: &str = "DO $$ BEGIN CREATE ROLE inbox_consumer;

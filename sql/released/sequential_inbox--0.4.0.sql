@@ -1,0 +1,4549 @@
+SET LOCAL search_path TO pg_catalog, pg_temp;
+-- The tables of the inbox.
+--
+-- Two rows hold the state of a message: its claim, and its record in sequenced_message.
+--
+--     claim           record             the message
+--     -------------   ----------------   --------------------------------------------------------
+--     none            none               is unknown, or its claim was given back
+--     not processed   none               was claimed with inbox_claim()
+--     not processed   WAITING or READY   waits for its predecessors, or for inbox_next()
+--     processed       none               was processed
+--     processed       SKIPPED            was skipped by an operator
+--     none            FAILED             is a dead letter, or will be retried at next_attempt_at
+--
+-- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed out. A claim
+-- without a record means that the message is processed.
+--
+-- Nothing else is ever committed. inbox_check() finds every other combination. These rules prevent them:
+--
+--   * Locks are taken in this order: sequence instance, claim, record.
+--   * If two transactions want the same message, the unique key of the claims decides. So a function that
+--     retries, skips or fails a message takes its claim first, and reads the record after that.
+--   * The winner of a claim deletes the FAILED record of the message. So a failure cannot come back after a resend.
+--
+-- All files in this folder follow these conventions:
+--
+--   * The script may run again on an existing installation. That is how an installation is upgraded.
+--   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
+--   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
+--     without an alias is a parameter or a variable.
+--   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
+--     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
+--     its FOUND is wrong.
+
+-- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
+-- in every statement that writes.
+DO $$
+BEGIN
+    CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
+    CREATE DOMAIN @extschema@._inbox_message_state AS text COLLATE "C"
+        CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED'));
+EXCEPTION
+    WHEN duplicate_object THEN NULL;
+END $$;
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
+    name            text COLLATE "C" PRIMARY KEY,
+    retention       interval NOT NULL,
+    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (ordering IN ('conditions', 'position', 'arrival')),
+    on_failure      text COLLATE "C" NOT NULL DEFAULT 'block' CHECK (on_failure = 'block' OR on_failure = 'skip'),
+    recording_until timestamptz,
+    expiry_grace    interval NOT NULL DEFAULT '0',
+    declared_at     timestamptz NOT NULL DEFAULT clock_timestamp(),
+    messages        jsonb NOT NULL,
+    required_types  text[] COLLATE "C" NOT NULL
+);
+COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
+COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
+COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
+COMMENT ON COLUMN @extschema@.sequence_type.ordering IS
+    'conditions (release conditions), position (1, 2, 3 ... without gaps) or arrival (only failures hold messages back)';
+COMMENT ON COLUMN @extschema@.sequence_type.on_failure IS
+    'block: successors wait for a failed message; skip: they do not';
+COMMENT ON COLUMN @extschema@.sequence_type.recording_until IS 'until then, no message waits; may be NULL';
+COMMENT ON COLUMN @extschema@.sequence_type.expiry_grace IS 'how long after its retain_until an open instance expires';
+COMMENT ON COLUMN @extschema@.sequence_type.declared_at IS 'when the declaration was last changed';
+COMMENT ON COLUMN @extschema@.sequence_type.messages IS 'the message types, as they were declared';
+COMMENT ON COLUMN @extschema@.sequence_type.required_types IS
+    'the types that make an instance complete: all that are not optional; with position ordering, one of the final types';
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival') THEN
+        ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT sequence_type_ordering_check;
+        ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
+            CHECK (ordering IN ('conditions', 'position', 'arrival'));
+    END IF;
+END $$;
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_message_type (
+    message_type      text COLLATE "C" PRIMARY KEY,
+    sequence_name     text COLLATE "C" NOT NULL REFERENCES @extschema@.sequence_type ON DELETE CASCADE,
+    release_condition jsonb,
+    predecessors      text[] COLLATE "C" NOT NULL DEFAULT '{}'
+);
+CREATE INDEX IF NOT EXISTS sequence_message_type_sequence_name ON @extschema@.sequence_message_type (sequence_name);
+COMMENT ON TABLE @extschema@.sequence_message_type IS 'Message types of the declared sequences';
+COMMENT ON COLUMN @extschema@.sequence_message_type.message_type IS
+    'the message type; it belongs to one sequence at most';
+COMMENT ON COLUMN @extschema@.sequence_message_type.sequence_name IS 'the sequence that it belongs to';
+COMMENT ON COLUMN @extschema@.sequence_message_type.release_condition IS 'what must be processed before; NULL: nothing';
+COMMENT ON COLUMN @extschema@.sequence_message_type.predecessors IS
+    'all message types that the release condition names';
+COMMENT ON INDEX @extschema@.sequence_message_type_sequence_name IS 'finds the message types of a sequence';
+
+-- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
+-- leaves room on the page for the UPDATE of every received message.
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
+    id                 bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    name               text COLLATE "C" NOT NULL,
+    context_id         text COLLATE "C" NOT NULL,
+    state              @extschema@._inbox_instance_state NOT NULL DEFAULT 'OPEN',
+    created_at         timestamptz NOT NULL DEFAULT clock_timestamp(),
+    closed_at          timestamptz,
+    retain_until       timestamptz NOT NULL,
+    closed_by_operator boolean NOT NULL DEFAULT false,
+    next_position      bigint,
+    processed_ahead    bigint[] NOT NULL DEFAULT '{}',
+    CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
+) WITH (fillfactor = 80);
+CREATE INDEX IF NOT EXISTS sequence_instance_state ON @extschema@.sequence_instance (name, state, retain_until);
+COMMENT ON TABLE @extschema@.sequence_instance IS
+    'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
+COMMENT ON COLUMN @extschema@.sequence_instance.id IS 'the sequence_instance_id of claims and messages';
+COMMENT ON COLUMN @extschema@.sequence_instance.name IS 'name of the sequence';
+COMMENT ON COLUMN @extschema@.sequence_instance.context_id IS
+    'what the messages of this instance have in common, for example an order number';
+COMMENT ON COLUMN @extschema@.sequence_instance.state IS 'OPEN, CLOSED (complete, or closed by an operator) or EXPIRED';
+COMMENT ON COLUMN @extschema@.sequence_instance.created_at IS 'when the instance was created';
+COMMENT ON COLUMN @extschema@.sequence_instance.closed_at IS 'when it was closed, or when it expired';
+COMMENT ON COLUMN @extschema@.sequence_instance.retain_until IS
+    'an open instance expires after this time and the expiry_grace of its sequence';
+COMMENT ON COLUMN @extschema@.sequence_instance.closed_by_operator IS 'it was closed with inbox_close()';
+COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
+    'position ordering: the position that is processed next';
+COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
+    'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
+COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
+COMMENT ON INDEX @extschema@.sequence_instance_state IS
+    'finds the instances of a sequence that expire, or can be deleted, first';
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
+    message_type         text COLLATE "C" NOT NULL,
+    idempotence_id       text COLLATE "C" NOT NULL,
+    sequence_instance_id bigint NOT NULL REFERENCES @extschema@.sequence_instance ON DELETE CASCADE,
+    created_at           timestamptz NOT NULL DEFAULT clock_timestamp(),
+    processed_at         timestamptz,
+    attempts             integer,
+    CONSTRAINT sequential_inbox_idempotence_pkey PRIMARY KEY (message_type, idempotence_id)
+);
+CREATE INDEX IF NOT EXISTS sequential_inbox_idempotence_sequence_instance_id
+    ON @extschema@.sequential_inbox_idempotence (sequence_instance_id, message_type);
+COMMENT ON TABLE @extschema@.sequential_inbox_idempotence IS 'Claims of sequenced messages';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.message_type IS 'the message type';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.sequence_instance_id IS
+    'the sequence instance; the claim is kept as long as it';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.created_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.processed_at IS
+    'when the inbox handed it out or an operator skipped it; NULL: not yet';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures before this claim';
+COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
+    'finds the processed message types of an instance';
+
+-- Claims of plain consumers are in a ring of three tables. New claims go to the current table, and the other two are
+-- sealed. See ring.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
+    consumer     text COLLATE "C" NOT NULL,
+    message_id   text COLLATE "C" NOT NULL,
+    claimed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    attributes   jsonb,
+    processed_at timestamptz,
+    attempts     integer,
+    PRIMARY KEY (consumer, message_id)
+);
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
+    'when the inbox handed it out or an operator skipped it; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers: one of the three tables of the ring';
+
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
+    generation       bigint PRIMARY KEY,
+    sealed_at        timestamptz NOT NULL,
+    oldest_sealed_at timestamptz NOT NULL
+);
+INSERT INTO @extschema@.inbox_claim_ring
+SELECT 0, '-infinity', '-infinity' WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_ring);
+COMMENT ON TABLE @extschema@.inbox_claim_ring IS
+    'Which table of the ring takes new claims. The lock of this table is the gate between claims and rotations';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.generation IS
+    'number of rotations; the current table is inbox_claim_<generation % 3>';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.sealed_at IS 'when the previous table was sealed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.oldest_sealed_at IS 'when the table that is emptied next was sealed';
+ALTER TABLE @extschema@.inbox_claim_ring
+    ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
+    ADD COLUMN IF NOT EXISTS packed_at timestamptz,
+    ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
+    ADD COLUMN IF NOT EXISTS runs bigint[];
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
+    'consumer and message id of the last claim in the table that is emptied next that has been packed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
+
+-- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
+    page   bigint PRIMARY KEY,
+    hashes bytea NOT NULL
+);
+COMMENT ON COLUMN @extschema@.inbox_packed_0.page IS 'the page to which the hashes belong, from 0';
+COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of some hundred claims, 12 bytes each';
+DO $$
+BEGIN
+    -- Citus cannot do this in an upgrade.
+    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes') THEN
+        ALTER TABLE @extschema@.inbox_packed_0 ALTER hashes SET STORAGE PLAIN;
+    END IF;
+    FOR i IN 0 .. 19 LOOP
+        EXECUTE format('CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', i);
+        EXECUTE format('COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
+    END LOOP;
+END $$;
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
+    id           integer PRIMARY KEY,
+    state        text NOT NULL,
+    generation   bigint NOT NULL,
+    claimed_from timestamptz NOT NULL,
+    claimed_to   timestamptz NOT NULL,
+    claims       bigint NOT NULL,
+    pages        bigint NOT NULL,
+    changed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    sources      integer[],
+    slices       bigint,
+    merged       bigint
+);
+COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS 'the generation of the ring in which the newest of the claims were made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: in how many steps it is made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
+    hash       bytea PRIMARY KEY,
+    generation bigint NOT NULL
+);
+COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not count in runs of an older generation of the ring';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
+COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+
+-- Messages that are not processed yet.
+CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
+    id                   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    message_type         text COLLATE "C" NOT NULL,
+    idempotence_id       text COLLATE "C" NOT NULL,
+    sequence_instance_id bigint REFERENCES @extschema@.sequence_instance ON DELETE CASCADE,
+    position             bigint,
+    state                @extschema@._inbox_message_state NOT NULL,
+    attempts             integer NOT NULL DEFAULT 0,
+    last_error           text,
+    next_attempt_at      timestamptz,
+    rejected             boolean NOT NULL DEFAULT false,
+    created_at           timestamptz NOT NULL DEFAULT clock_timestamp(),
+    state_changed_at     timestamptz NOT NULL DEFAULT clock_timestamp(),
+    payload              bytea,
+    message_key          bytea,
+    headers              jsonb
+);
+ALTER TABLE @extschema@.sequenced_message ADD COLUMN IF NOT EXISTS errors jsonb NOT NULL DEFAULT '[]';
+CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
+    ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
+CREATE INDEX IF NOT EXISTS sequenced_message_instance
+    ON @extschema@.sequenced_message (sequence_instance_id, state, position, created_at);
+CREATE INDEX IF NOT EXISTS sequenced_message_due
+    ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
+DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
+COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
+COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
+COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
+COMMENT ON COLUMN @extschema@.sequenced_message.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.sequenced_message.sequence_instance_id IS
+    'the sequence instance; NULL: a message of a plain consumer';
+COMMENT ON COLUMN @extschema@.sequenced_message.position IS
+    'position ordering: the place in the instance, from 1; arrival ordering: the place in the line';
+COMMENT ON COLUMN @extschema@.sequenced_message.state IS 'WAITING, READY, FAILED or SKIPPED';
+COMMENT ON COLUMN @extschema@.sequenced_message.rejected IS 'FAILED, because its sequence does not accept it';
+COMMENT ON COLUMN @extschema@.sequenced_message.attempts IS 'failures so far';
+COMMENT ON COLUMN @extschema@.sequenced_message.last_error IS 'the newest failure, or why the message was rejected';
+COMMENT ON COLUMN @extschema@.sequenced_message.next_attempt_at IS
+    'from when on inbox_next() may hand it out; NULL: never';
+COMMENT ON COLUMN @extschema@.sequenced_message.created_at IS 'when the message was stored';
+COMMENT ON COLUMN @extschema@.sequenced_message.state_changed_at IS 'when its state last changed';
+COMMENT ON COLUMN @extschema@.sequenced_message.payload IS 'the payload, as it was received';
+COMMENT ON COLUMN @extschema@.sequenced_message.message_key IS 'the message key, as it was received';
+COMMENT ON COLUMN @extschema@.sequenced_message.headers IS 'the headers';
+COMMENT ON COLUMN @extschema@.sequenced_message.errors IS
+    'the last 10 failures, the newest first: [{"at": time, "error": its first 2,000 characters}]';
+COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
+COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
+COMMENT ON INDEX @extschema@.sequenced_message_instance IS 'finds the unfinished messages of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_due IS 'finds what inbox_next() may hand out';
+-- Checks of arguments.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_text(argument text, given text, max_bytes integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given IS NULL THEN
+        RAISE null_value_not_allowed USING
+            MESSAGE = format('%s must not be null', argument),
+            DETAIL = 'A NULL is never taken for a duplicate.',
+            HINT = format('Pass a value for %s.', argument);
+    ELSIF given = '' THEN
+        RAISE invalid_parameter_value USING
+            MESSAGE = format('%s must not be empty', argument),
+            DETAIL = 'Different messages would look like one.',
+            HINT = 'Pass the name or id that stays the same for every delivery of the message.';
+    ELSIF octet_length(given) > max_bytes THEN
+        RAISE string_data_right_truncation USING
+            MESSAGE = format('%s is too long: "%s"', argument, @extschema@._inbox_shorten(given)),
+            DETAIL = format('It has %s bytes. At most %s are allowed.', octet_length(given), max_bytes),
+            HINT = 'Use the producer''s event id, or a digest of it.';
+    END IF;
+END $$;
+
+-- docs/reference.md has a table of all limits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given > allowed THEN
+        RAISE string_data_right_truncation USING
+            MESSAGE = format('the value of %s is too large', argument),
+            DETAIL = format('It has %s %s. At most %s are allowed.', given, unit, allowed),
+            HINT = 'Split it, or store it elsewhere and pass a reference.';
+    END IF;
+END $$;
+
+-- Checks what the inbox stores of a message. inbox_next() and pg_dump fail if a row comes near to a gigabyte.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF greatest(octet_length(payload), octet_length(message_key), octet_length(headers::text)) > 1048576 THEN
+        PERFORM @extschema@._inbox_check_limit('payload', octet_length(payload), 134217728, 'bytes');
+        PERFORM @extschema@._inbox_check_limit('message_key', octet_length(message_key), 1048576, 'bytes');
+        PERFORM @extschema@._inbox_check_limit('headers', octet_length(headers::text), 1048576, 'bytes');
+    END IF;
+END $$;
+
+-- Shortens a value for an error message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_shorten(given text) RETURNS text
+LANGUAGE sql IMMUTABLE
+RETURN CASE WHEN length(given) > 100 THEN left(given, 100) || '...' ELSE given END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_key(type_argument text, type text, key_argument text, key text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text(type_argument, type, 512);
+    PERFORM @extschema@._inbox_check_text(key_argument, key, 1024);
+END $$;
+
+-- Answers the usual case without a call: Postgres inlines this expression.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_valid_key(type text, key text) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+RETURN octet_length(type) BETWEEN 1 AND 512 AND octet_length(key) BETWEEN 1 AND 1024;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_invalid(message text, detail text, hint text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE invalid_parameter_value USING MESSAGE = message, DETAIL = detail, HINT = hint;
+END $$;
+-- Sequence instances, and the order of their messages.
+
+-- Raises 23503, or 22004 for a NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_instance_id', instance::text, 20);
+    RAISE foreign_key_violation USING
+        MESSAGE = format('sequence instance %s does not exist', instance),
+        DETAIL = 'Its retention is over, or there was never one of this id.',
+        HINT = 'Call inbox_sequence() again and use the id that it returns.';
+END $$;
+
+-- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
+-- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Returns NULL
+-- if the instance does not exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    locked @extschema@.sequence_instance;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.id = instance
+    RETURNING i.* INTO locked;
+    RETURN locked;
+END $$;
+
+-- Locks an instance that the caller of a public function has named. It must exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_given_instance(instance bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
+BEGIN
+    IF locked.id IS NULL THEN
+        PERFORM @extschema@._inbox_raise_no_instance(instance);
+    END IF;
+    RETURN locked;
+END $$;
+
+-- Locks the instance that a stored message belongs to. Returns NULL for a plain consumer's message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance_of(message bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    current  bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('message_id', message::text, 20);
+    LOOP
+        SELECT m.sequence_instance_id INTO current FROM @extschema@.sequenced_message m WHERE m.id = message;
+        EXIT WHEN current IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
+        instance := @extschema@._inbox_lock_instance(current);
+    END LOOP;
+    RETURN instance;
+END $$;
+
+-- Locks the instance of a context, and creates it if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(
+    sequence text, ordering text, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry         timestamptz;
+    first_position bigint := CASE ordering WHEN 'position' THEN 1 END;
+    instance       @extschema@.sequence_instance;
+BEGIN
+    LOOP
+        UPDATE @extschema@.sequence_instance i SET state = i.state
+        WHERE i.name = sequence AND i.context_id = context
+        RETURNING i.* INTO instance;
+        EXIT WHEN FOUND;
+        SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
+        FROM @extschema@.sequence_type s WHERE s.name = sequence;
+        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
+        -- because the new index has the key, too.
+        INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
+        VALUES (sequence, context, expiry, first_position)
+        ON CONFLICT DO NOTHING
+        RETURNING i.* INTO instance;
+        EXIT WHEN FOUND;
+    END LOOP;
+    RETURN instance;
+END $$;
+
+DROP FUNCTION IF EXISTS @extschema@._inbox_lock_context(text, text, interval, text);
+
+-- Opens a complete instance again, because one of its messages has to wait. It gets a whole retention for that.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry timestamptz;
+BEGIN
+    SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
+    FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+    UPDATE @extschema@.sequence_instance i
+    SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
+    WHERE i.id = instance.id AND i.state <> 'OPEN';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    declared @extschema@.sequence_type;
+    instance bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
+    SELECT i.id INTO instance
+    FROM @extschema@.sequence_instance i
+    WHERE i.name = sequence_name AND i.context_id = context_id;
+    IF FOUND THEN
+        RETURN instance;
+    END IF;
+
+    -- This only locks the table, so that the declaration cannot change after it was read.
+    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;
+    END IF;
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+    RETURN (@extschema@._inbox_lock_context(sequence_name, declared.ordering, context_id)).id;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
+    'returns the id of the sequence instance of a context, and creates the instance if there is none';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE undefined_object USING
+        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
+        HINT = 'Declare its sequence with inbox_declare_sequence().';
+END $$;
+
+-- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
+-- little difference, which it would with an array.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    part jsonb;
+BEGIN
+    IF condition ? 'predecessor' THEN
+        RETURN passed ? (condition ->> 'predecessor');
+    END IF;
+    FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
+        IF @extschema@._inbox_condition_holds(part, passed) = (condition ? 'or') THEN
+            RETURN condition ? 'or';
+        END IF;
+    END LOOP;
+    RETURN condition ? 'and';
+END $$;
+
+-- Of the given message types, returns those that do not block their successors in an instance any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_passed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    passed text[];
+BEGIN
+    passed := @extschema@._inbox_processed_types(instance, types);
+    IF passed = types OR NOT @extschema@._inbox_stores(instance, 'FAILED') THEN
+        RETURN passed;
+    END IF;
+    -- With on_failure => 'skip', a failure that nothing will retry does not block either.
+    RETURN passed || ARRAY(
+        SELECT m.message_type
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NULL
+          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
+END $$;
+
+-- Returns the predecessors that a message type still waits for in an instance, or NULL if its release condition holds.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_types(instance bigint, condition jsonb, predecessors text[])
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    passed text[];
+    keys   jsonb;
+BEGIN
+    passed := @extschema@._inbox_passed_types(instance, predecessors);
+    IF passed = predecessors THEN
+        RETURN NULL;
+    ELSIF passed = '{}' THEN
+        RETURN predecessors;
+    END IF;
+    keys := jsonb_object(passed, passed);
+    IF @extschema@._inbox_condition_holds(condition, keys) THEN
+        RETURN NULL;
+    END IF;
+    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT keys ? type);
+END $$;
+DROP FUNCTION IF EXISTS @extschema@._inbox_condition_holds(jsonb, text[]);
+
+-- If processed_ahead contains a position, returns the last one of its run. The list has the first position of each run, and then the
+-- last one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_run(processed_ahead bigint[], place bigint) RETURNS bigint
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN (
+        SELECT max(r.last)
+        FROM generate_subscripts(processed_ahead, 1) AS n
+        CROSS JOIN LATERAL (SELECT greatest(processed_ahead[n], -processed_ahead[n + 1]) AS last) AS r
+        WHERE place BETWEEN processed_ahead[n] AND r.last);
+END $$;
+
+-- Position ordering: returns why a message cannot have its position, or NULL if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    holder @extschema@.sequenced_message;
+BEGIN
+    IF EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = instance.name AND s.recording_until > now) THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT m.* INTO holder
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
+      AND m.position = place AND NOT m.rejected     -- with all states, the index finds the position
+    ORDER BY m.message_type = type AND m.idempotence_id = key DESC
+    LIMIT 1;
+    IF holder.message_type = type AND holder.idempotence_id = key THEN
+        RETURN NULL;
+    ELSIF holder.id IS NOT NULL OR @extschema@._inbox_end_of_run(instance.processed_ahead, place) IS NOT NULL THEN
+        RETURN format('position %s is taken by another message', place);
+    ELSIF place < instance.next_position THEN
+        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Arrival ordering: returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
+-- do not. There is one query for each state, because then each one reads a single entry of the index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    failed bigint;
+BEGIN
+    SELECT min(m.position) INTO failed
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED';
+    IF failed IS NOT NULL AND EXISTS (
+        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+        WHERE i.id = instance AND s.on_failure = 'skip')
+    THEN
+        SELECT min(m.position) INTO failed
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL;
+    END IF;
+    RETURN least(failed,
+        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
+        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+END $$;
+
+-- Arrival ordering: locks the instance of a message that has failed, before the caller claims the message. If it is sent again with
+-- another context, this locks the instances of both, always in the same order.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+BEGIN
+    SELECT m.sequence_instance_id INTO old
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_lock_instance(least(old, instance)), @extschema@._inbox_lock_instance(old);
+    END IF;
+END $$;
+
+-- Arrival ordering: locks the instance of a context, if messages may be in line.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(sequence text, context text) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN'
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
+-- Arrival ordering: returns the place behind all messages in line.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN 1 + greatest(0,
+        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
+        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
+        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+END $$;
+
+-- Arrival ordering: whether messages of this context may be in line. Only then is its instance open.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(next_position bigint, retain_until timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN next_position IS NULL AND retain_until = 'infinity';
+
+-- Arrival ordering: marks the first message in line as READY, if it waits. If the line is empty, later messages need not wait any
+-- more: the instance ends, and housekeeping deletes it. Returns whether a message is READY.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_move_line(instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    first bigint := @extschema@._inbox_first_in_line(instance);
+    ready bigint[];
+BEGIN
+    IF first IS NULL THEN
+        -- Somebody may have asked for its id just now.
+        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = now + interval '1 hour'
+        WHERE i.id = instance;
+    ELSE
+        ready := ARRAY(
+            SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
+        PERFORM @extschema@._inbox_mark_ready(instance, ready);
+    END IF;
+    RETURN @extschema@._inbox_stores(instance, 'READY');
+END $$;
+
+-- Decides what happens to a message that is received, or retried after a failure: process, buffered or rejected.
+-- The last three arguments are its declaration. The caller has read them under a lock of the table sequence_instance, so
+-- they cannot change until the transaction ends.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
+    instance @extschema@.sequence_instance, type text, key text, place bigint,
+    condition jsonb, predecessors text[], recording_until timestamptz, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = instance.name FOR SHARE;
+    END IF;
+    IF recording_until > clock_timestamp() THEN
+        reason := NULL;
+    ELSIF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
+        IF @extschema@._inbox_first_in_line(instance.id) < place THEN
+            reason := 'waits for an earlier message of its context';
+        END IF;
+    ELSIF instance.next_position IS NULL THEN
+        reason := 'waits for '
+            || array_to_string(@extschema@._inbox_missing_types(instance.id, condition, predecessors), ', ');
+    ELSE
+        reason := @extschema@._inbox_position_conflict(instance, type, key, place);
+        IF reason IS NOT NULL THEN
+            decision := 'rejected';
+            RETURN;
+        ELSIF place > instance.next_position THEN
+            reason := format('waits for position %s', instance.next_position);
+        END IF;
+    END IF;
+
+    IF reason IS NULL THEN
+        decision := 'process';
+    ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
+        decision := 'rejected';
+        reason := format('the sequence instance has already ended, and the message %s', reason);
+    ELSE
+        decision := 'buffered';
+    END IF;
+END $$;
+
+-- Position ordering: moves next_position past the position that was just processed, and past all finished positions
+-- that follow it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(instance @extschema@.sequence_instance, processed bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    declared @extschema@.sequence_type;
+    next     bigint := instance.next_position;
+    ahead    bigint[] := instance.processed_ahead;
+    last     bigint;
+BEGIN
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+    IF declared.recording_until > now THEN
+        -- While a sequence is only recorded, its positions may start anywhere, and no message waits.
+        SELECT greatest(next, processed, max(m.position)) INTO next
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
+    END IF;
+
+    IF 1 - processed = ANY (ahead) THEN
+        ahead := array_replace(ahead, 1 - processed, -processed);     -- the run before it gets longer
+    ELSIF processed >= next THEN
+        ahead := ahead || ARRAY[processed, -processed];
+    END IF;
+    LOOP
+        last := @extschema@._inbox_end_of_run(ahead, next);
+        IF last IS NOT NULL THEN
+            next := last;
+        ELSE
+            EXIT WHEN NOT EXISTS (
+                SELECT FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id = instance.id AND m.state = 'SKIPPED' AND m.position = next)
+                AND (declared.on_failure = 'block' OR NOT EXISTS (
+                    SELECT FROM @extschema@.sequenced_message m
+                    WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.position = next
+                      AND m.next_attempt_at IS NULL AND NOT m.rejected));
+        END IF;
+        EXIT WHEN next = 9223372036854775807;
+        next := next + 1;
+    END LOOP;
+
+    ahead := ARRAY(SELECT place FROM unnest(ahead) AS place WHERE abs(place) > next);
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = ahead
+    WHERE i.id = instance.id
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
+-- Marks messages of an instance as READY, so that inbox_next() hands them out. Returns whether there are any. They have been due
+-- for a century, so that a clock that is set back does not hide them. The first one still comes first.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instance bigint, messages bigint[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+    due timestamptz := now - interval '100 years';
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET state = 'READY', rejected = false, next_attempt_at = due, state_changed_at = now
+    WHERE m.id = ANY (messages);
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_read_setting('notify')::boolean THEN
+        PERFORM pg_notify('sequential_inbox', instance::text);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Marks the waiting messages of an instance as READY if their turn has come. Returns whether there are any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_waiting(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    waiting record;
+    ready   bigint[] := '{}';
+BEGIN
+    IF instance.next_position IS NOT NULL THEN
+        ready := ARRAY(
+            SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+    ELSE
+        FOR waiting IN
+            SELECT array_agg(m.id) AS messages, t.release_condition, t.predecessors, s.recording_until > now AS is_recording
+            FROM @extschema@.sequenced_message m
+            JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+            JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING'
+            GROUP BY t.message_type, s.name
+        LOOP
+            IF waiting.is_recording
+                OR @extschema@._inbox_missing_types(instance.id, waiting.release_condition, waiting.predecessors) IS NULL
+            THEN
+                ready := ready || waiting.messages;
+            END IF;
+        END LOOP;
+    END IF;
+    RETURN ready <> '{}' AND @extschema@._inbox_mark_ready(instance.id, ready);
+END $$;
+
+-- An instance is complete when no message is left to process and all its required types have passed. With position
+-- ordering, a final type must have passed instead.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    retries bigint;
+    types   text[];
+    passed  text[];
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance.id) THEN
+        NULL;     -- the usual case
+    ELSIF @extschema@._inbox_stores(instance.id, 'WAITING') OR @extschema@._inbox_stores(instance.id, 'READY') THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+        -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
+        SELECT count(m.next_attempt_at) INTO retries
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED';
+        IF retries > 0 THEN
+            RETURN false;
+        END IF;
+    END IF;
+
+    SELECT s.required_types INTO types
+    FROM @extschema@.sequence_type s
+    WHERE s.name = instance.name AND s.messages <> '[]';
+    passed := @extschema@._inbox_passed_types(instance.id, types);
+    RETURN CASE WHEN instance.next_position IS NULL THEN passed @> types ELSE passed <> '{}' END;
+END $$;
+
+-- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
+-- closes the instance if it is complete. Returns whether a message is READY.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
+    instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz;
+    expiry timestamptz;
+BEGIN
+    IF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
+        RETURN @extschema@._inbox_move_line(instance.id);
+    ELSIF instance.next_position IS NOT NULL THEN
+        instance := @extschema@._inbox_advance(instance, processed);
+    END IF;
+    IF @extschema@._inbox_stores(instance.id, 'WAITING') AND @extschema@._inbox_release_waiting(instance)
+        OR @extschema@._inbox_stores(instance.id, 'READY')
+    THEN
+        RETURN true;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_may_be_complete(instance.id, instance.name)
+        AND @extschema@._inbox_is_complete(instance)
+    THEN
+        -- Its claims are kept for a retention from now on.
+        now := clock_timestamp();
+        SELECT now + s.retention INTO expiry FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
+        WHERE i.id = instance.id;
+    END IF;
+    RETURN false;
+END $$;
+-- Claims of plain consumers, in a ring of three tables.
+--
+-- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
+-- claims as for a billion. The lock of inbox_claim_ring is the gate: a claim holds it in ROW SHARE mode until its
+-- transaction ends, and a rotation holds it in EXCLUSIVE mode. So all claims in a sealed table are committed.
+-- docs/ring.md explains the protocol.
+--
+-- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
+
+-- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied after this
+-- transaction's snapshot.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_enter_ring() RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
+    END IF;
+    RETURN (SELECT max(r.generation) FROM @extschema@.inbox_claim_ring r);
+END $$;
+
+-- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_plain_claim(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM @extschema@.inbox_claim_0 c WHERE c.consumer = type AND c.message_id = key FOR KEY SHARE;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_1 c WHERE c.consumer = type AND c.message_id = key FOR KEY SHARE;
+    END IF;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_2 c WHERE c.consumer = type AND c.message_id = key FOR KEY SHARE;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
+-- transaction inserts or deletes the same claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer;
+    sealed_xmax   xid;
+    has_runs      boolean;
+BEGIN
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_enter_ring();
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back
+    END IF;
+
+    -- The unique key of the current table finds its duplicates. It also waits for uncommitted ones.
+    SELECT r.generation % 3, coalesce(
+        (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE r.generation % 3 <> 0 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE r.generation % 3 <> 1 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE r.generation % 3 <> 2 AND c.consumer = type AND c.message_id = key)),
+        r.runs IS NOT NULL
+    INTO current_table, sealed_xmax, has_runs
+    FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    -- If xmax is not 0, another transaction may be deleting the claim.
+    IF sealed_xmax = 0 OR sealed_xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, key) THEN
+        RETURN false;
+    ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
+        RETURN false;
+    ELSIF current_table = 0 THEN
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+    ELSIF current_table = 1 THEN
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+    ELSE
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Does the same for many messages, in the given order. Returns those whose claims were inserted.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    claim         record;
+    duplicates    text[];
+    inserted      text[];
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
+    END IF;
+
+    duplicates := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
+    FOR claim IN
+        SELECT k.key, coalesce(
+            (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
+            (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
+            (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
+        FROM unnest(keys) AS k (key)
+    LOOP
+        IF claim.xmax = 0 OR claim.xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, claim.key) THEN
+            duplicates := duplicates || claim.key;
+        END IF;
+    END LOOP;
+    IF duplicates <> '{}' THEN
+        keys := ARRAY(SELECT key COLLATE "C" FROM unnest(keys) AS key EXCEPT SELECT unnest(duplicates) ORDER BY 1);
+    END IF;
+
+    EXECUTE format($query$
+        WITH inserted AS (
+            INSERT INTO @extschema@.inbox_claim_%s AS c (consumer, message_id) SELECT $1, key FROM unnest($2) AS key
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(i.message_id) FROM inserted i $query$, current_table) INTO inserted USING type, keys;
+    RETURN coalesce(inserted, '{}');
+END $$;
+
+-- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_enter_ring();
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back after the snapshot
+    END IF;
+    -- Citus cannot combine a table with a function that reads others.
+    IF EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key) THEN
+        RETURN true;
+    END IF;
+    RETURN @extschema@._inbox_is_packed(type, key);
+END $$;
+
+-- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
+-- is no such claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_update_plain_claim(
+    type text, key text, new_processed_at timestamptz, new_attempts integer, new_attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    oldest_table integer := (@extschema@._inbox_enter_ring() + 1) % 3;
+BEGIN
+    UPDATE @extschema@.inbox_claim_0 c SET
+        processed_at = coalesce(new_processed_at, c.processed_at),
+        attempts = coalesce(new_attempts, c.attempts),
+        attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+    WHERE oldest_table <> 0 AND c.consumer = type AND c.message_id = key;
+    IF NOT FOUND THEN
+        UPDATE @extschema@.inbox_claim_1 c SET
+            processed_at = coalesce(new_processed_at, c.processed_at),
+            attempts = coalesce(new_attempts, c.attempts),
+            attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key;
+    END IF;
+    IF NOT FOUND THEN
+        UPDATE @extschema@.inbox_claim_2 c SET
+            processed_at = coalesce(new_processed_at, c.processed_at),
+            attempts = coalesce(new_attempts, c.attempts),
+            attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key;
+    END IF;
+    IF NOT FOUND AND @extschema@._inbox_keep_claim(type, key, oldest_table) THEN
+        UPDATE @extschema@.inbox_claim_kept c SET
+            processed_at = coalesce(new_processed_at, c.processed_at),
+            attempts = coalesce(new_attempts, c.attempts),
+            attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+        WHERE c.consumer = type AND c.message_id = key;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Deletes the claim of a plain consumer. Returns its attempts as "failures".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
+    type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
+LANGUAGE plpgsql AS $$
+DECLARE
+    generation   bigint := @extschema@._inbox_enter_ring();
+    oldest_table integer := (generation + 1) % 3;
+BEGIN
+    DELETE FROM @extschema@.inbox_claim_0 c
+    WHERE oldest_table <> 0 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+    RETURNING c.attempts INTO failures;
+    IF NOT FOUND THEN
+        DELETE FROM @extschema@.inbox_claim_1 c
+        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        RETURNING c.attempts INTO failures;
+    END IF;
+    IF NOT FOUND THEN
+        DELETE FROM @extschema@.inbox_claim_2 c
+        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        RETURNING c.attempts INTO failures;
+    END IF;
+    is_deleted := FOUND;
+    IF NOT is_deleted AND @extschema@._inbox_keep_claim(type, key, oldest_table) THEN
+        DELETE FROM @extschema@.inbox_claim_kept c
+        WHERE c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        RETURNING c.attempts INTO failures;
+        is_deleted := FOUND;
+        IF is_deleted THEN
+            EXECUTE format('DELETE FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
+            USING type, key;
+            PERFORM @extschema@._inbox_return_packed(type, key, generation);
+        END IF;
+    END IF;
+END $$;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_plain_claim AS
+SELECT *, 0 AS place FROM @extschema@.inbox_claim_0
+UNION ALL
+SELECT *, 1 FROM @extschema@.inbox_claim_1
+UNION ALL
+SELECT *, 2 FROM @extschema@.inbox_claim_2
+UNION ALL
+SELECT *, 3 FROM @extschema@.inbox_claim_kept;
+COMMENT ON VIEW @extschema@._inbox_plain_claim IS
+    'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
+-- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
+--
+-- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
+-- change. That has two consequences:
+--
+--   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an older
+--     generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
+--   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
+--
+-- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
+
+-- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
+-- personal data.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
+LANGUAGE sql STABLE
+RETURN substring(sha256(uuid_send(salt) || convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')) FOR 12);
+
+-- Returns the page of a hash. The first 4 bytes count.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE
+RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
+
+-- Returns a page of a run.
+DO $$
+BEGIN
+    EXECUTE format(
+        'CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
+        LANGUAGE plpgsql STABLE AS %L', (
+        SELECT 'BEGIN CASE run ' || string_agg(format(
+            'WHEN %s THEN RETURN (SELECT p.hashes FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place); ', i), '') || 'ELSE RETURN NULL; END CASE; END'
+        FROM generate_series(0, 19) AS i));
+END $$;
+
+-- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has locked the
+-- ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which takes longer than running it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
+RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_column
+BEGIN
+    -- This spares most sessions the planning of the next statement. The index can answer "id >= 0". Otherwise, Postgres would
+    -- expect to read the whole table, and compile the statement.
+    IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        RETURN QUERY
+            SELECT k.key, r.claimed_from, r.claimed_to
+            FROM @extschema@.inbox_claim_run r
+            CROSS JOIN (
+                SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
+                FROM unnest(keys) AS u (key)
+                CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
+                OFFSET 0) AS k     -- so that Postgres computes each hash once
+            WHERE r.id >= 0 AND r.state = 'READY'
+              AND position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0
+              AND NOT EXISTS (
+                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash AND b.generation > r.generation);
+    END IF;
+END $$;
+
+-- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that, because packed claims
+-- have none. So the transaction holds an advisory lock, in shared mode: such transactions do not wait for each other. The first key of the
+-- lock is 1768841080, "inbx" in ASCII. The second one is the first byte of the hash: a transaction can give back more claims than the server
+-- can store locks.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    hash    bytea;
+    is_free boolean;
+    probe   bytea;
+BEGIN
+    IF NOT EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key])) THEN
+        RETURN false;
+    END IF;
+    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- This raises 40001 if the claim was given back after the snapshot of this transaction.
+        INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
+        RETURNING b.hash INTO probe;
+        DELETE FROM @extschema@.inbox_claim_returned b WHERE b.hash = probe;
+        RETURN true;
+    END IF;
+    -- The end of this block releases the lock, however it ends. pg_advisory_unlock() would not run after a timeout.
+    BEGIN
+        is_free := pg_try_advisory_xact_lock(1768841080, get_byte(hash, 0));
+        IF NOT is_free THEN
+            PERFORM pg_advisory_xact_lock(1768841080, get_byte(hash, 0));
+        END IF;
+        RAISE SQLSTATE 'INBOX';
+    EXCEPTION
+        WHEN SQLSTATE 'INBOX' THEN NULL;
+    END;
+    RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
+END $$;
+
+-- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change the same claim,
+-- or to give it back, waits until this transaction ends.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    claim @extschema@.inbox_claim_kept;
+BEGIN
+    INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key FOR UPDATE;
+        RETURN FOUND;
+    END IF;
+    EXECUTE format(
+        'SELECT c.claimed_at, c.attributes, c.processed_at, c.attempts
+         FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
+    INTO claim.claimed_at, claim.attributes, claim.processed_at, claim.attempts USING type, key;
+    IF claim.claimed_at IS NULL THEN
+        SELECT p.claimed_from INTO claim.claimed_at FROM @extschema@._inbox_find_packed(type, ARRAY[key]) AS p;
+    END IF;
+    IF claim.claimed_at IS NULL THEN
+        DELETE FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key;
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.inbox_claim_kept c SET
+        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at, attempts = claim.attempts
+    WHERE c.consumer = type AND c.message_id = key;
+    RETURN true;
+END $$;
+
+-- Notes that an old claim was given back in this generation of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    hash bytea := (
+        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+BEGIN
+    PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
+    INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
+    ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
+END $$;
+-- Claims of both kinds. For a plain consumer, "type" is its name and the instance is NULL.
+
+-- What ends has its claims with its instance, and loses them with it. A stream never ends. So its claims are in the ring, like
+-- those of plain consumers, and are kept for claim_retention.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
+
+-- Returns the name under which the ring may have a claim: that of a plain consumer (NULL as instance), or a message type. A
+-- character that nobody uses keeps a message type apart from a consumer of the same name. Returns NULL if the sequence is ordered by
+-- conditions. A position sequence can become a stream, or get an end, by a new declaration. So its claims can be in both places.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(type text, instance bigint) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF instance IS NULL THEN
+        RETURN type;
+    ELSIF EXISTS (
+        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+        WHERE i.id = instance AND s.ordering <> 'conditions')
+    THEN
+        RETURN chr(1) || type;
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Inserts a claim and nothing else. Waits while another transaction has the message. Returns false for a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(type text, key text, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(type, instance);
+BEGIN
+    IF instance IS NULL THEN
+        RETURN @extschema@._inbox_insert_plain_claim(type, key);
+    ELSIF ring_name IS NOT NULL THEN
+        -- This raises 40001 if the claim was given back after the snapshot.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        IF FOUND THEN
+            RETURN false;
+        ELSIF EXISTS (
+            SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+            WHERE i.id = instance AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
+        THEN
+            RETURN @extschema@._inbox_insert_plain_claim(ring_name, key);
+        ELSIF @extschema@._inbox_ring_has(ring_name, key) THEN
+            RETURN false;
+        END IF;
+    END IF;
+    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id)
+    VALUES (type, key, instance)
+    ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+
+-- Deletes the claim of this instance, unless the message is processed. Returns its attempts as "failures".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
+    type text, key text, instance bigint, OUT is_deleted boolean, OUT failures integer)
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(type, instance);
+BEGIN
+    IF instance IS NOT NULL THEN
+        DELETE FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id = key
+          AND c.sequence_instance_id = instance AND c.processed_at IS NULL
+        RETURNING c.attempts INTO failures;
+        is_deleted := FOUND;
+    END IF;
+    IF is_deleted IS NOT TRUE AND ring_name IS NOT NULL THEN
+        SELECT d.is_deleted, d.failures INTO is_deleted, failures
+        FROM @extschema@._inbox_delete_plain_claim(ring_name, key, false) AS d;
+    END IF;
+END $$;
+
+-- Marks a claimed message as processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now           timestamptz := clock_timestamp();
+    current_table integer;
+    ring_name     text;
+    failures      integer;
+BEGIN
+    IF instance IS NOT NULL THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
+        IF FOUND THEN
+            RETURN;
+        END IF;
+    END IF;
+    ring_name := @extschema@._inbox_ring_name(type, instance);
+    IF ring_name IS NULL THEN
+        RETURN;
+    ELSIF instance IS NOT NULL THEN
+        -- A message of a stream may have been stored for so long that its claim expires soon, or is gone. Only the current table keeps it
+        -- for a whole retention from now on. A plain consumer has just made its claim.
+        current_table := @extschema@._inbox_enter_ring() % 3;
+        IF NOT EXISTS (
+            SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = key)
+        THEN
+            SELECT d.failures INTO failures FROM @extschema@._inbox_delete_plain_claim(ring_name, key, true) AS d;
+            PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+        END IF;
+    END IF;
+    PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, failures, NULL);
+END $$;
+
+-- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    failures integer;
+    probe    bigint;
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
+        RETURN;
+    END IF;
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance IS NULL)
+    RETURNING m.attempts INTO failures;
+    IF FOUND THEN
+        IF instance IS NOT NULL THEN
+            UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures
+            WHERE c.message_type = type AND c.idempotence_id = key;
+        END IF;
+        IF instance IS NULL OR NOT FOUND THEN
+            PERFORM @extschema@._inbox_update_plain_claim(
+                @extschema@._inbox_ring_name(type, instance), key, NULL, failures, NULL);
+        END IF;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- This transaction does not see a failure that was recorded after its snapshot. The unique index does, and so
+        -- this INSERT raises 40001.
+        INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+        VALUES (type, key, instance, 'FAILED')
+        ON CONFLICT DO NOTHING
+        RETURNING id INTO probe;
+        DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+    END IF;
+END $$;
+
+-- Claims a message for a plain consumer. Returns false for a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    END IF;
+    IF @extschema@._inbox_insert_plain_claim(consumer, message_id) THEN
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
+        RETURN true;
+    END IF;
+    RETURN false;
+END $$;
+
+-- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
+-- for a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    ELSIF NOT EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id) THEN
+        PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
+    END IF;
+    INSERT INTO @extschema@.sequential_inbox_idempotence AS c (message_type, idempotence_id, sequence_instance_id)
+    VALUES (message_type, idempotence_id, sequence_instance_id)
+    ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
+        RETURN true;
+    END IF;
+    RETURN false;
+END $$;
+
+-- Claims the messages in the order of their ids, so that two batches cannot deadlock.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    is_latest boolean := current_setting('transaction_isolation') = 'read committed';
+    claimed   text[];
+    message   text;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
+    IF message_ids IS NULL THEN
+        PERFORM @extschema@._inbox_check_text('message_ids', NULL, 0);
+    END IF;
+    PERFORM @extschema@._inbox_check_limit('message_ids', cardinality(message_ids), 1000000, 'elements');
+    SELECT id INTO message FROM unnest(message_ids) AS id
+    WHERE @extschema@._inbox_is_valid_key(consumer, id) IS NOT TRUE
+    LIMIT 1;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
+    END IF;
+
+    claimed := @extschema@._inbox_insert_plain_claims(
+        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
+    FOR message IN
+        SELECT new.id FROM unnest(claimed) AS new (id)
+        WHERE NOT is_latest OR EXISTS (
+            SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = consumer AND m.idempotence_id = new.id)
+    LOOP
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message, NULL);
+    END LOOP;
+
+    RETURN ARRAY(
+        SELECT c.id IS NOT NULL AND row_number() OVER (PARTITION BY given.id ORDER BY given.place) = 1
+        FROM unnest(message_ids) WITH ORDINALITY AS given (id, place)
+        LEFT JOIN unnest(claimed) AS c (id) ON c.id = given.id
+        ORDER BY given.place);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    size integer;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
+    IF jsonb_typeof(attributes) <> 'object' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
+            'Pass for example ''{"source": "orders"}''.');
+    END IF;
+    SELECT octet_length((coalesce(c.attributes, '{}') || attributes)::text) INTO size
+    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = consumer AND c.message_id = message_id
+    ORDER BY c.place DESC LIMIT 1;
+    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
+    RETURN @extschema@._inbox_update_plain_claim(consumer, message_id, NULL, NULL, attributes);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
+    'merges attributes into the claim of a plain consumer; false: there is no such claim';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    claim record;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    claim := @extschema@._inbox_delete_plain_claim(consumer, message_id, true);
+    IF claim.is_deleted THEN
+        DELETE FROM @extschema@.sequenced_message m      -- the trace of inbox_skip()
+        WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL;
+    END IF;
+    RETURN claim.is_deleted;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
+    'deletes the claim of a plain consumer, so that a replay is processed again; false: there is no such claim';
+-- Receiving the messages of declared sequences.
+
+-- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
+-- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_set_lock_timeout(new_value text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    old_value text := current_setting('lock_timeout');
+BEGIN
+    EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
+    RETURN old_value;
+END $$;
+
+-- Stores a message that has to wait. A rejected message becomes a dead letter and loses its claim. A message that has
+-- failed before keeps its record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
+    type text, key text, instance @extschema@.sequence_instance, place bigint, rejection text,
+    new_payload bytea, new_message_key bytea, new_headers jsonb)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    now         timestamptz := clock_timestamp();
+    is_rejected boolean := rejection IS NOT NULL;
+    new_state   text := CASE WHEN is_rejected THEN 'FAILED' ELSE 'WAITING' END;
+    stored      bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_content(new_payload, new_message_key, new_headers);
+    INSERT INTO @extschema@.sequenced_message AS m
+        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, last_error, state_changed_at,
+         payload, message_key, headers)
+    VALUES
+        (type, key, instance.id, place, new_state, is_rejected, rejection, now,
+         new_payload, new_message_key, new_headers)
+    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
+        sequence_instance_id = EXCLUDED.sequence_instance_id,
+        position = EXCLUDED.position,
+        state = EXCLUDED.state,
+        rejected = EXCLUDED.rejected,
+        last_error = coalesce(EXCLUDED.last_error, m.last_error),
+        next_attempt_at = NULL,
+        state_changed_at = EXCLUDED.state_changed_at,
+        payload = EXCLUDED.payload,
+        message_key = EXCLUDED.message_key,
+        headers = EXCLUDED.headers
+    RETURNING m.id INTO stored;
+    IF is_rejected THEN
+        PERFORM @extschema@._inbox_delete_claim(type, key, instance.id);
+    ELSIF instance.state = 'CLOSED' THEN
+        PERFORM @extschema@._inbox_reopen(instance);
+    END IF;
+    RETURN stored;
+END $$;
+
+-- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
+-- able to pass each position.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF place IS NULL THEN
+        RAISE null_value_not_allowed USING
+            MESSAGE = 'position must not be null',
+            DETAIL = format('Sequence "%s" is ordered by position.', sequence),
+            HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
+    ELSIF place < 1 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('position must be at least 1: %s', place),
+            format('Sequence "%s" is ordered by position.', sequence),
+            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
+    ELSIF place > 9223372036854775806 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('position must be at most 9223372036854775806: %s', place),
+            format('Sequence "%s" is ordered by position.', sequence),
+            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
+    END IF;
+END $$;
+
+-- Arrival ordering: receives a message. Only a context with messages in line has an open instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_by_arrival(
+    sequence text, type text, key text, context text, is_recording boolean, payload bytea, message_key bytea, headers jsonb,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance   @extschema@.sequence_instance;
+    known      @extschema@.sequenced_message;
+    home       bigint;
+    is_claimed boolean;
+BEGIN
+    -- If a failure was recorded while this waited for the claim, the inner block gives the claim back, and this begins again. Locks of
+    -- instances come before claims.
+    LOOP
+        SELECT i.id INTO home FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
+        PERFORM @extschema@._inbox_lock_contexts(type, key, home);
+        IF current_setting('transaction_isolation') = 'read committed' THEN
+            instance := @extschema@._inbox_lock_line(sequence, context);
+        ELSE
+            -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
+            instance := @extschema@._inbox_lock_context(sequence, 'arrival', context);
+        END IF;
+        BEGIN
+            is_claimed := NOT EXISTS (
+                    SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key)
+                AND @extschema@._inbox_insert_plain_claim(chr(1) || type, key);
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
+                SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN');
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+
+    IF NOT is_claimed THEN
+        decision := 'duplicate';
+        SELECT m.id, m.sequence_instance_id INTO message_id, sequence_instance_id
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+        released := @extschema@._inbox_stores(coalesce(sequence_instance_id, instance.id), 'READY');
+        RETURN;
+    END IF;
+
+    SELECT m.* INTO known
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    IF known.sequence_instance_id <> instance.id THEN
+        known.position := NULL;
+    END IF;
+    sequence_instance_id := instance.id;
+    IF NOT is_recording AND @extschema@._inbox_first_in_line(instance.id) < coalesce(known.position, 9223372036854775807) THEN
+        decision := 'buffered';
+        reason := 'waits for an earlier message of its context';
+        message_id := @extschema@._inbox_store_message(
+            type, key, instance, coalesce(known.position, @extschema@._inbox_end_of_line(instance.id)), NULL,
+            payload, message_key, headers);
+        released := @extschema@._inbox_stores(instance.id, 'READY');
+    ELSE
+        decision := 'process';
+        PERFORM @extschema@._inbox_resolve_failure(type, key, coalesce(known.sequence_instance_id, instance.id, 0));
+        released := instance.id IS NOT NULL AND @extschema@._inbox_release_successors(instance);
+    END IF;
+    IF known.sequence_instance_id IS DISTINCT FROM instance.id AND known.id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_lock_instance(known.sequence_instance_id));
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id text,
+    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    declared      record;
+    instance      @extschema@.sequence_instance;
+    verdict       record;
+    processed_at  timestamptz;
+    is_claimed    boolean;
+    is_missing    boolean;
+    first_context text;
+    old_timeout   text;
+BEGIN
+    IF wait IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
+        BEGIN
+            old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+            SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+            FROM @extschema@.inbox_receive(
+                message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+            PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+        EXCEPTION
+            WHEN lock_not_available THEN
+                decision := @extschema@._inbox_count('sequence', message_type, 'in_flight');
+                released := false;
+        END;
+        RETURN;
+    END IF;
+
+    -- This only locks the table, so that nobody can change the declaration. On Citus, LOCK TABLE would involve all nodes.
+    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+    IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    END IF;
+    SELECT t.release_condition, t.predecessors, s.name, s.ordering, s.retention, s.recording_until,
+        @extschema@._inbox_is_stream(s.ordering, s.required_types) AS is_stream,
+        EXISTS (
+            SELECT FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = message_type AND c.idempotence_id = idempotence_id) AS is_claimed
+    INTO declared
+    FROM @extschema@.sequence_message_type t
+    JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+    WHERE t.message_type = message_type;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', message_type);
+    ELSIF context_id IS NULL THEN
+        decision := @extschema@._inbox_count('sequence', message_type, 'direct');
+        released := false;
+        RETURN;
+    ELSIF NOT octet_length(context_id) BETWEEN 1 AND 1024 THEN
+        PERFORM @extschema@._inbox_check_text('context_id', context_id, 1024);
+    ELSIF declared.ordering = 'arrival' THEN
+        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+        FROM @extschema@._inbox_receive_by_arrival(
+            declared.name, message_type, idempotence_id, context_id, coalesce(declared.recording_until > clock_timestamp(), false),
+            payload, message_key, headers) AS r;
+        decision := @extschema@._inbox_count('sequence', message_type, decision);
+        RETURN;
+    ELSIF declared.ordering = 'conditions' THEN
+        position := NULL;
+    ELSIF (position BETWEEN 1 AND 9223372036854775806) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, position);
+    END IF;
+
+    -- A duplicate needs no lock. At other isolation levels, the claim may have been given back after the snapshot.
+    IF declared.is_claimed AND current_setting('transaction_isolation') = 'read committed'
+        OR declared.ordering = 'position' AND @extschema@._inbox_ring_has(chr(1) || message_type, idempotence_id)
+    THEN
+        decision := 'duplicate';
+    ELSE
+        instance := @extschema@._inbox_lock_context(declared.name, declared.ordering, context_id);
+        verdict := @extschema@._inbox_decide(
+            instance, message_type, idempotence_id, position,
+            declared.release_condition, declared.predecessors, declared.recording_until);
+        IF declared.is_stream THEN
+            is_claimed := @extschema@._inbox_insert_claim(message_type, idempotence_id, instance.id);
+        ELSE
+            IF verdict.decision = 'process' THEN
+                processed_at := clock_timestamp();
+            END IF;
+            INSERT INTO @extschema@.sequential_inbox_idempotence
+                (message_type, idempotence_id, sequence_instance_id, processed_at)
+            VALUES (message_type, idempotence_id, instance.id, processed_at)
+            ON CONFLICT DO NOTHING;
+            is_claimed := FOUND;
+        END IF;
+        decision := CASE WHEN is_claimed THEN verdict.decision ELSE 'duplicate' END;
+    END IF;
+
+    IF decision = 'duplicate' THEN
+        SELECT m.id, m.sequence_instance_id INTO message_id, sequence_instance_id
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id AND m.sequence_instance_id IS NOT NULL;
+        SELECT i.id, i.context_id INTO sequence_instance_id, first_context
+        FROM @extschema@.sequence_instance i
+        WHERE i.id = coalesce((
+            SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = message_type AND c.idempotence_id = idempotence_id), sequence_instance_id);
+        IF first_context IS DISTINCT FROM context_id THEN     -- NULL: the ring does not know the context
+            SELECT i.* INTO instance
+            FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context_id;
+            is_missing := declared.ordering = 'position' AND (declared.recording_until > clock_timestamp()) IS NOT TRUE
+                AND @extschema@._inbox_position_conflict(instance, message_type, idempotence_id, position) IS NULL;
+            IF is_missing AND (
+                first_context IS NOT NULL OR instance.id IS NULL OR instance.next_position = 1 AND instance.processed_ahead = '{}')
+            THEN
+                -- A duplicate would have its position there. This context would wait for it forever.
+                PERFORM @extschema@._inbox_raise_invalid(
+                    format('two messages of type "%s" have the id "%s"',
+                        @extschema@._inbox_shorten(message_type), @extschema@._inbox_shorten(idempotence_id)),
+                    format('One was received in %s, the other one has position %s in context "%s".',
+                        coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
+                        position, @extschema@._inbox_shorten(context_id)),
+                    'Use ids that are unique for each message type.');
+            END IF;
+            reason := CASE
+                WHEN first_context IS NOT NULL THEN format('the message was received in context "%s"', first_context)
+                WHEN is_missing THEN format('a message with this id was received, but not at position %s', position)
+            END;
+            sequence_instance_id := coalesce(sequence_instance_id, instance.id);
+        END IF;
+        released := @extschema@._inbox_stores(sequence_instance_id, 'READY');
+    ELSIF decision = 'process' THEN
+        sequence_instance_id := instance.id;
+        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, instance.id);
+        released := @extschema@._inbox_release_successors(instance, position);
+    ELSE
+        sequence_instance_id := instance.id;
+        reason := verdict.reason;
+        message_id := @extschema@._inbox_store_message(
+            message_type, idempotence_id, instance, position, CASE decision WHEN 'rejected' THEN reason END,
+            payload, message_key, headers);
+        released := @extschema@._inbox_stores(instance.id, 'READY');
+    END IF;
+    decision := @extschema@._inbox_count('sequence', message_type, decision);
+END $$;
+DROP FUNCTION IF EXISTS @extschema@._inbox_receive_in_order(text, text, text, bigint);
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
+-- Handing out stored messages.
+
+-- Gives the caller the claim of a stored message. Only a failed message has none: here its claim is taken first, and
+-- then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in
+-- the meantime.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state <> 'FAILED' THEN
+        RETURN message.state <> 'SKIPPED';
+    ELSIF NOT @extschema@._inbox_insert_claim(message.message_type, message.idempotence_id, message.sequence_instance_id) THEN
+        RETURN false;
+    END IF;
+
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = message.id AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_delete_claim(message.message_type, message.idempotence_id, message.sequence_instance_id);
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns false if the sequence does not
+-- accept it any more, and NULL if another transaction has claimed it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    declared record;
+    decision text;
+BEGIN
+    IF message.rejected AND message.position IS NULL AND instance.next_position IS NOT NULL THEN
+        RETURN false;     -- its place is unknown until it is sent again
+    ELSIF NOT @extschema@._inbox_claim_stored(message) THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT t.release_condition, t.predecessors, s.recording_until INTO declared
+    FROM @extschema@.sequence_message_type t
+    JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+    WHERE t.message_type = message.message_type AND s.name = instance.name;
+    IF FOUND THEN
+        decision := (@extschema@._inbox_decide(
+            instance, message.message_type, message.idempotence_id, message.position,
+            declared.release_condition, declared.predecessors, declared.recording_until)).decision;
+    END IF;
+    IF coalesce(decision, 'rejected') = 'rejected' THEN     -- NULL: its type is not declared
+        PERFORM @extschema@._inbox_delete_claim(message.message_type, message.idempotence_id, instance.id);
+        RETURN false;
+    ELSIF decision = 'buffered' THEN
+        UPDATE @extschema@.sequenced_message m
+        SET state = 'WAITING', next_attempt_at = NULL, rejected = false, state_changed_at = now
+        WHERE m.id = message.id;
+        PERFORM @extschema@._inbox_reopen(instance);
+    ELSE
+        PERFORM @extschema@._inbox_mark_ready(instance.id, ARRAY[message.id]);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Does the same without waiting for a transaction that has the message in flight.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    old_timeout text;
+    is_requeued boolean;
+BEGIN
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    is_requeued := @extschema@._inbox_requeue(instance, message);
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN is_requeued;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN NULL;
+END $$;
+
+-- Requeues the failed messages of a locked instance that are due. Returns whether any of them has changed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue_due(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now         timestamptz := clock_timestamp();
+    message     @extschema@.sequenced_message;
+    is_requeued boolean;
+    is_changed  boolean := false;
+BEGIN
+    FOR message IN
+        SELECT m.* FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.next_attempt_at <= now
+        ORDER BY m.position, m.created_at
+    LOOP
+        is_requeued := @extschema@._inbox_try_requeue(instance, message);
+        IF NOT is_requeued THEN
+            UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL, rejected = true WHERE m.id = message.id;
+        END IF;
+        is_changed := is_changed OR is_requeued IS NOT NULL;
+    END LOOP;
+    RETURN is_changed;
+END $$;
+
+-- Hands out the first READY message of a locked instance and marks it as processed. Returns NULL if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+BEGIN
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = (
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance.id AND o.state = 'READY'
+        ORDER BY o.position, o.created_at
+        LIMIT 1)
+    RETURNING m.* INTO message;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_mark_processed(message.message_type, message.idempotence_id, instance.id);
+        PERFORM @extschema@._inbox_release_successors(instance, message.position);
+    END IF;
+    RETURN message;
+END $$;
+
+-- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(message_id bigint) RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    message @extschema@.sequenced_message;
+BEGIN
+    -- Another transaction may have given the message up, or postponed it, since the caller found it.
+    SELECT m.* INTO message
+    FROM @extschema@.sequenced_message m
+    WHERE m.id = message_id AND m.next_attempt_at <= now
+    FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(message) THEN
+        RETURN NULL;
+    END IF;
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = message.id;
+    PERFORM @extschema@._inbox_mark_processed(message.message_type, message.idempotence_id, NULL);
+    RETURN message;
+END $$;
+
+-- Hands out a message of any instance or plain consumer, without waiting for another transaction. If a candidate has
+-- nothing to hand out, the inner block is rolled back. So no lock on it remains while the message of another one is processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    now         timestamptz := clock_timestamp();
+    types       text[];
+    candidate   record;
+    seen        bigint[] := '{}';
+    is_changed  boolean;
+    changed     bigint[] := '{}';
+    instance    @extschema@.sequence_instance;
+    message     @extschema@.sequenced_message;
+    old_timeout text;
+BEGIN
+    IF consumers IS NOT NULL THEN
+        types := ARRAY(
+            SELECT unnest(consumers)
+            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers));
+    ELSE
+        types := ARRAY(
+            WITH RECURSIVE type (name) AS (
+                SELECT min(m.message_type) FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
+                UNION ALL
+                SELECT (
+                    SELECT min(m.message_type) FROM @extschema@.sequenced_message m
+                    WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name)
+                FROM type t WHERE t.name IS NOT NULL)
+            SELECT t.name FROM type t);
+    END IF;
+
+    -- The index has the messages of each type in their order. The type with the oldest message comes first.
+    FOR candidate IN
+        SELECT m.id, m.instance
+        FROM (
+            SELECT name, (SELECT min(m.next_attempt_at) FROM @extschema@.sequenced_message m WHERE m.message_type = name) AS due
+            FROM unnest(types) AS name
+            ORDER BY due) AS t
+        CROSS JOIN LATERAL (
+            SELECT m.id, m.sequence_instance_id AS instance
+            FROM @extschema@.sequenced_message m
+            WHERE m.message_type = t.name AND m.next_attempt_at <= now
+            ORDER BY m.next_attempt_at
+            OFFSET 0) AS m      -- a join would lose the order
+        WHERE consumers IS NULL OR t.name = ANY (consumers) AND m.instance IS NULL
+            OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
+    LOOP
+        CONTINUE WHEN candidate.instance = ANY (seen);
+        is_changed := false;
+        BEGIN
+            old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+            IF candidate.instance IS NULL THEN
+                message := @extschema@._inbox_hand_out_plain(candidate.id);
+            ELSE
+                PERFORM FROM @extschema@.sequence_instance i WHERE i.id = candidate.instance FOR NO KEY UPDATE NOWAIT;
+                instance := @extschema@._inbox_lock_instance(candidate.instance);
+                is_changed := @extschema@._inbox_requeue_due(instance);
+                message := @extschema@._inbox_hand_out(instance);
+            END IF;
+            IF message.id IS NULL THEN
+                RAISE lock_not_available;
+            END IF;
+            PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+            RETURN message;
+        EXCEPTION
+            WHEN lock_not_available THEN
+                NULL;
+        END;
+        seen := seen || candidate.instance;
+        IF is_changed THEN
+            changed := changed || candidate.instance;
+        END IF;
+    END LOOP;
+
+    -- There is nothing to process. So the messages whose turn has not come can change to WAITING now, or to dead letters.
+    FOR instance IN
+        SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (changed) FOR NO KEY UPDATE SKIP LOCKED
+    LOOP
+        PERFORM @extschema@._inbox_requeue_due(@extschema@._inbox_lock_instance(instance.id));
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Without sorting, it reads due messages through an index and stops at the first one.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_next(instance bigint DEFAULT NULL, consumers text[] DEFAULT NULL)
+RETURNS TABLE (
+    message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,
+    idempotence_id text, "position" bigint, attempts integer, payload bytea, message_key bytea, headers jsonb,
+    buffered_at timestamptz, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off AS $$
+#variable_conflict use_column
+DECLARE
+    has_failed boolean;
+    kind       text;
+    home       @extschema@.sequence_instance;
+    message    @extschema@.sequenced_message;
+BEGIN
+    PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
+    IF instance IS NULL THEN
+        message := @extschema@._inbox_sweep(consumers);
+        SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
+    ELSE
+        has_failed := @extschema@._inbox_stores(instance, 'FAILED');
+        IF NOT has_failed AND NOT @extschema@._inbox_stores(instance, 'READY') THEN
+            RETURN;
+        END IF;
+        home := @extschema@._inbox_lock_instance(instance);
+        IF NOT home.name = ANY (consumers) THEN
+            RETURN;
+        ELSIF has_failed THEN
+            PERFORM @extschema@._inbox_requeue_due(home);
+        END IF;
+        message := @extschema@._inbox_hand_out(home);
+    END IF;
+
+    IF message.id IS NOT NULL THEN
+        -- Tells inbox_fail_message() until the transaction ends, or goes back to an earlier savepoint.
+        PERFORM set_config('inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
+        kind := CASE WHEN home.id IS NULL THEN 'consumer' ELSE 'sequence' END;
+        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
+        IF message.attempts > 0 THEN
+            PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
+        END IF;
+        RETURN QUERY SELECT
+            message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
+            message.position, message.attempts, message.payload, message.message_key, message.headers,
+            message.created_at, @extschema@._inbox_stores(home.id, 'READY');
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_next IS
+    'hands out the next stored message that can be processed now, and marks it as processed in this transaction';
+-- Failures.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(
+    type text, key text, instance bigint, place bigint, is_rejected boolean, failures integer, error text,
+    due timestamptz, new_payload bytea, new_message_key bytea, new_headers jsonb)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(error, 2000)));
+BEGIN
+    PERFORM @extschema@._inbox_check_content(new_payload, new_message_key, new_headers);
+    INSERT INTO @extschema@.sequenced_message AS m
+        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, attempts, last_error, errors,
+         next_attempt_at, state_changed_at, payload, message_key, headers)
+    VALUES
+        (type, key, instance, place, 'FAILED', is_rejected, coalesce(failures, 0) + 1, left(error, 1000000), failure,
+         due, now, new_payload, new_message_key, new_headers)
+    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
+        sequence_instance_id = EXCLUDED.sequence_instance_id,
+        position = EXCLUDED.position,
+        state = EXCLUDED.state,
+        rejected = EXCLUDED.rejected,
+        attempts = m.attempts + 1,
+        last_error = EXCLUDED.last_error,
+        errors = (EXCLUDED.errors || m.errors) - 10,
+        next_attempt_at = EXCLUDED.next_attempt_at,
+        state_changed_at = EXCLUDED.state_changed_at,
+        payload = coalesce(EXCLUDED.payload, m.payload),
+        message_key = coalesce(EXCLUDED.message_key, m.message_key),
+        headers = coalesce(EXCLUDED.headers, m.headers);
+END $$;
+
+-- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
+-- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that only looks
+-- like a new one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    own   bigint := pg_current_xact_id()::text;
+    later bigint := writer::text::bigint - own & 4294967295;     -- an xid has 32 bits
+BEGIN
+    RETURN later < 2147483648 AND pg_xact_status((own + later)::text::xid8) = 'in progress';
+EXCEPTION
+    WHEN invalid_parameter_value THEN
+        RETURN false;
+END $$;
+
+-- Whether this transaction has written the claim of a message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(type text, key text, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(type, instance);
+    writer    xid;
+BEGIN
+    SELECT c.xmin INTO writer
+    FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance;
+    IF NOT FOUND AND ring_name IS NOT NULL THEN
+        SELECT c.xmin INTO writer FROM (
+            SELECT o.xmin FROM @extschema@.inbox_claim_0 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_1 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_2 o WHERE o.consumer = ring_name AND o.message_id = key) AS c;
+    END IF;
+    RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
+END $$;
+
+-- The handler has failed after a savepoint that was set too late. An answer of false would lose the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_processed_here(message text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('this transaction itself has processed message "%s"', @extschema@._inbox_shorten(message)),
+        DETAIL = 'It would count as processed after the commit, although its handler has failed.',
+        HINT = 'Set the savepoint before the message is received. Roll back to it, or roll back everything, and then record the failure.';
+END $$;
+
+-- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
+-- is already processed or skipped, or if another instance has accepted it since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
+    type text, key text, instance @extschema@.sequence_instance, place bigint, error text, retry_after interval,
+    new_payload bytea, new_message_key bytea, new_headers jsonb)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now         timestamptz := clock_timestamp();
+    declared    @extschema@.sequence_type;
+    is_new      boolean;
+    is_deleted  boolean := false;
+    failures    integer;
+    known       @extschema@.sequenced_message;
+    is_rejected boolean := false;
+BEGIN
+    IF retry_after < interval '0' OR retry_after > interval '1000 years' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('retry_after must be between 0 and 1000 years: "%s"', retry_after),
+            'The message is retried when this time is over.', 'Pass an interval such as ''5 minutes''.');
+    END IF;
+
+    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
+    is_new := @extschema@._inbox_insert_claim(type, key, instance.id);
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+    -- If the claim may be in the ring, it does not say whether the message is processed. It is, if it is not stored.
+    IF is_new OR coalesce(declared.ordering, 'conditions') = 'conditions'
+        OR EXISTS (
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL AND m.state <> 'SKIPPED')
+        OR NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types) AND EXISTS (
+            SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key)
+    THEN
+        SELECT d.* INTO is_deleted, failures FROM @extschema@._inbox_delete_claim(type, key, instance.id) AS d;
+    END IF;
+    IF NOT is_deleted THEN
+        -- A skipped message is still stored.
+        IF @extschema@._inbox_is_own_claim(type, key, instance.id) AND NOT @extschema@._inbox_is_stored(type, key) THEN
+            PERFORM @extschema@._inbox_raise_processed_here(key);
+        END IF;
+        RETURN false;
+    END IF;
+
+    SELECT m.* INTO known
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance.id IS NULL);
+
+    IF instance.next_position IS NOT NULL THEN
+        place := coalesce(place, known.position);
+        IF place IS NOT NULL THEN
+            PERFORM @extschema@._inbox_check_position(instance.name, place);
+        END IF;
+        -- Without a position, nobody knows when its turn is, until it is sent again.
+        is_rejected := place IS NULL AND coalesce(known.rejected, true)
+            OR @extschema@._inbox_position_conflict(instance, type, key, place) IS NOT NULL;
+    ELSIF declared.ordering = 'arrival' THEN
+        place := coalesce(CASE WHEN known.sequence_instance_id = instance.id THEN known.position END, @extschema@._inbox_end_of_line(instance.id));
+        IF retry_after IS NOT NULL OR declared.on_failure = 'block' THEN
+            PERFORM @extschema@._inbox_reopen(instance);
+            instance := @extschema@._inbox_lock_instance(instance.id);
+        END IF;
+    ELSE
+        place := NULL;
+    END IF;
+
+    PERFORM @extschema@._inbox_store_failure(
+        type, key, instance.id, place, is_rejected, failures, error,
+        CASE WHEN NOT is_rejected THEN now + retry_after END, new_payload, new_message_key, new_headers);
+    IF instance.id IS NULL THEN
+        PERFORM @extschema@._inbox_count('consumer', type, 'failed');
+    ELSE
+        PERFORM @extschema@._inbox_release_successors(instance);
+        IF declared.ordering = 'arrival' AND known.sequence_instance_id <> instance.id THEN     -- it has failed in another context
+            PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_lock_instance(known.sequence_instance_id));
+        END IF;
+        PERFORM @extschema@._inbox_count('sequence', type, 'failed');
+    END IF;
+    RETURN true;
+END $$;
+
+-- A message that is received by arrival has no instance before one of its context fails. Without a context, its successors would
+-- not wait for it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_context(type text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    sequence text;
+BEGIN
+    SELECT s.name INTO sequence
+    FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+    WHERE t.message_type = type AND s.ordering = 'arrival';
+    IF FOUND THEN
+        RAISE null_value_not_allowed USING
+            MESSAGE = format('sequence_instance_id must not be null for message type "%s"', @extschema@._inbox_shorten(type)),
+            DETAIL = format('Sequence "%s" keeps the order of each context.', @extschema@._inbox_shorten(sequence)),
+            HINT = format('Pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(sequence));
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    IF sequence_instance_id IS NOT NULL THEN
+        IF EXISTS (
+            SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+            WHERE i.id = sequence_instance_id AND s.ordering = 'arrival')
+        THEN
+            PERFORM @extschema@._inbox_lock_contexts(message_type, idempotence_id, sequence_instance_id);
+        END IF;
+        instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    ELSE
+        PERFORM @extschema@._inbox_check_context(message_type);
+    END IF;
+    RETURN @extschema@._inbox_fail(
+        message_type, idempotence_id, instance, position, error, retry_after, payload, message_key, headers);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    message  @extschema@.sequenced_message;
+BEGIN
+    instance := @extschema@._inbox_lock_instance_of(message_id);
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id;
+    IF NOT FOUND AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ',')) THEN
+        PERFORM @extschema@._inbox_raise_processed_here(message_id::text);
+    END IF;
+    -- Another transaction may have claimed a failed message since.
+    RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(message) AND @extschema@._inbox_fail(
+        message.message_type, message.idempotence_id, instance, message.position, error, retry_after, NULL, NULL, NULL);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
+    'does the same for a message that the inbox stores; false: it is processed or skipped';
+-- Functions for operators. They return false if the message or instance is no longer in a state that allows the change.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    instance @extschema@.sequence_instance;
+    message  @extschema@.sequenced_message;
+BEGIN
+    instance := @extschema@._inbox_lock_instance_of(message_id);
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id AND m.state = 'FAILED';
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF instance.id IS NOT NULL THEN
+        RETURN coalesce(@extschema@._inbox_requeue(instance, message), false);
+    END IF;
+
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
+    WHERE m.id = message_id AND m.state = 'FAILED';
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_retry IS
+    'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due at once';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    message  @extschema@.sequenced_message;
+BEGIN
+    instance := @extschema@._inbox_lock_instance_of(message_id);
+    IF instance.id IS NULL THEN
+        RETURN @extschema@.inbox_retry(message_id);
+    END IF;
+
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id AND m.state IN ('WAITING', 'FAILED');
+    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(message) THEN
+        RETURN false;
+    END IF;
+    -- A rejected message has no place in the order.
+    UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message_id AND m.rejected;
+    PERFORM @extschema@._inbox_mark_ready(instance.id, ARRAY[message_id]);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_force IS
+    'changes a WAITING or FAILED message to READY, even if a predecessor is missing';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    instance @extschema@.sequence_instance;
+    message  @extschema@.sequenced_message;
+BEGIN
+    instance := @extschema@._inbox_lock_instance_of(message_id);
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id;
+    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(message) THEN
+        RETURN false;
+    END IF;
+
+    PERFORM @extschema@._inbox_mark_processed(message.message_type, message.idempotence_id, instance.id);
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'SKIPPED', next_attempt_at = NULL, state_changed_at = now,
+        payload = NULL, message_key = NULL, headers = NULL
+    WHERE m.id = message_id;
+    IF instance.id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_release_successors(instance);
+    END IF;
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_skip IS
+    'ends a message without processing it; its successors treat it as processed';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    next     bigint;
+BEGIN
+    IF instance.next_position IS NULL THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" is not ordered by position', instance.name),
+            'Only positions can have gaps.', 'Use inbox_force() or inbox_skip() for single messages.');
+    END IF;
+    SELECT least(min(m.position), (SELECT min(place) FROM unnest(instance.processed_ahead) AS place WHERE place > 0)) INTO next
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
+    IF next > instance.next_position THEN
+        instance.next_position := next;
+        PERFORM @extschema@._inbox_release_successors(instance);
+        RETURN true;
+    END IF;
+    RETURN false;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_skip_gap IS
+    'position ordering: skips the missing positions before the next stored message; false: none is missing';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    message  bigint;
+    forced   boolean := false;
+BEGIN
+    FOR message IN
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'FAILED') AND NOT m.rejected
+        ORDER BY m.position, m.created_at
+    LOOP
+        forced := @extschema@.inbox_force(message) OR forced;
+    END LOOP;
+    RETURN forced;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_force_all IS
+    'calls inbox_force() for all waiting and failed messages of an instance, except rejected ones';
+
+-- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(instance bigint, new_state text, by_operator boolean, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    expiry  timestamptz;
+    waiting record;
+BEGIN
+    DELETE FROM @extschema@.sequential_inbox_idempotence c
+    USING @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+      AND c.message_type = m.message_type AND c.idempotence_id = m.idempotence_id;
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+          AND @extschema@._inbox_ring_name('', instance) IS NOT NULL
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(waiting.type, waiting.key, instance);
+    END LOOP;
+
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+
+    -- A line ends, too. A stream was to be kept for ever.
+    UPDATE @extschema@.sequenced_message m SET position = NULL
+    FROM @extschema@.sequence_instance i
+    WHERE m.sequence_instance_id = instance AND i.id = instance AND i.next_position IS NULL AND i.retain_until = 'infinity';
+    SELECT now + s.retention INTO expiry
+    FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name WHERE i.id = instance;
+    UPDATE @extschema@.sequence_instance i SET
+        state = new_state, closed_at = now, closed_by_operator = by_operator,
+        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
+    WHERE i.id = instance;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+BEGIN
+    IF instance.state = 'OPEN' THEN
+        PERFORM @extschema@._inbox_end_instance(instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
+        RETURN true;
+    END IF;
+    RETURN false;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_close IS 'closes an open instance; its waiting messages become dead letters';
+-- Declared sequences.
+
+-- Raises an error about the argument "messages".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_bad_messages(detail text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_raise_invalid(
+        'messages is not a valid array of message types', detail,
+        'Pass for example [{"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": "order.placed"}}].');
+END $$;
+
+-- Checks a release condition and returns the message types that it names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_predecessors(condition jsonb, type text) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    kind  text;
+    part  jsonb;
+    types text[] := '{}';
+BEGIN
+    IF jsonb_typeof(condition) = 'object' AND (SELECT count(*) FROM jsonb_object_keys(condition)) = 1 THEN
+        kind := (SELECT jsonb_object_keys(condition));
+    END IF;
+
+    IF kind = 'predecessor' AND jsonb_typeof(condition -> kind) = 'string' THEN
+        types := ARRAY[condition ->> kind];
+    ELSIF kind IN ('and', 'or') AND jsonb_typeof(condition -> kind) = 'array' AND condition -> kind <> '[]' THEN
+        FOR part IN SELECT jsonb_array_elements(condition -> kind) LOOP
+            types := types || @extschema@._inbox_predecessors(part, type);
+        END LOOP;
+    ELSE
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('the release condition of "%s" is not valid: %s', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(condition::text)),
+            'A condition is {"predecessor": type}, {"and": [condition, ...]} or {"or": [condition, ...]}.',
+            'Name at least one predecessor, or leave releaseCondition out.');
+    END IF;
+    RETURN types;
+END $$;
+
+-- Checks one element of "messages", and returns the row that declares it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_type(sequence text, message jsonb) RETURNS @extschema@.sequence_message_type
+LANGUAGE plpgsql AS $$
+DECLARE
+    type      text := message ->> 'type';
+    condition jsonb := nullif(message -> 'releaseCondition', 'null');
+    types     text[] := '{}';
+    unknown   text;
+BEGIN
+    IF jsonb_typeof(message) <> 'object' THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(format('This element is not an object: %s', @extschema@._inbox_shorten(message::text)));
+    END IF;
+    SELECT field INTO unknown
+    FROM jsonb_object_keys(message) AS field
+    WHERE field NOT IN ('type', 'releaseCondition', 'optional', 'final');
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
+    ELSIF jsonb_typeof(message -> 'type') IS DISTINCT FROM 'string'
+        OR coalesce(jsonb_typeof(message -> 'optional'), 'boolean') <> 'boolean'
+        OR coalesce(jsonb_typeof(message -> 'final'), 'boolean') <> 'boolean'
+    THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('"type" must be a string, "optional" and "final" a boolean: %s', @extschema@._inbox_shorten(message::text)));
+    END IF;
+    PERFORM @extschema@._inbox_check_text('type', type, 512);
+    IF condition IS NOT NULL THEN
+        -- Each message that is received evaluates the conditions that name its type.
+        PERFORM @extschema@._inbox_check_limit('releaseCondition',
+            jsonb_array_length(jsonb_path_query_array(condition, '$.** ? (@.type() == "string")')), 1000, 'predecessors');
+        -- Each type once, in the order in which the condition names them.
+        types := ARRAY(
+            SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY AS p (type, place)
+            GROUP BY p.type ORDER BY min(p.place));
+    END IF;
+    RETURN ROW(type, sequence, condition, types);
+END $$;
+
+-- Checks that no type is declared twice, that all predecessors are declared, and that there is no cycle.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_order(types @extschema@.sequence_message_type[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    wrong      record;
+    names      text[];
+    successors text[];         -- of each type: the places of the types that wait for it, such as {2,5}
+    blocked    integer[];      -- how many predecessors of each type are left
+    free       integer[];
+    waits_for  integer[];
+    place      integer;
+    successor  integer;
+    path       text;
+BEGIN
+    SELECT t.message_type AS type INTO wrong FROM unnest(types) AS t GROUP BY t.message_type HAVING count(*) > 1 LIMIT 1;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('Message type "%s" is declared twice.', @extschema@._inbox_shorten(wrong.type)));
+    END IF;
+    SELECT t.message_type AS type, p.type AS predecessor INTO wrong
+    FROM unnest(types) AS t CROSS JOIN unnest(t.predecessors) AS p (type)
+    WHERE p.type NOT IN (SELECT o.message_type FROM unnest(types) AS o)
+    LIMIT 1;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('the release condition of "%s" names the unknown predecessor "%s"',
+                @extschema@._inbox_shorten(wrong.type), @extschema@._inbox_shorten(wrong.predecessor)),
+            'A predecessor must be a message type of the same sequence.', 'Declare it, or correct the name.');
+    END IF;
+
+    -- Removes the types without a remaining predecessor, one after the other. The types that are left have a cycle.
+    WITH type AS (
+        SELECT t.message_type AS name, t.predecessors, t.place
+        FROM unnest(types) WITH ORDINALITY AS t (message_type, sequence_name, release_condition, predecessors, place))
+    SELECT array_agg(t.name ORDER BY t.place), array_agg(cardinality(t.predecessors) ORDER BY t.place),
+        array_agg(coalesce(s.places, '{}') ORDER BY t.place), array_agg(t.place ORDER BY t.place) FILTER (WHERE t.predecessors = '{}')
+    INTO names, blocked, successors, free
+    FROM type t
+    LEFT JOIN (
+        SELECT p.name, array_agg(o.place)::text AS places
+        FROM type o CROSS JOIN unnest(o.predecessors) AS p (name)
+        GROUP BY p.name) AS s ON s.name = t.name;
+    place := 1;
+    WHILE place <= cardinality(free) LOOP
+        FOREACH successor IN ARRAY successors[free[place]]::integer[] LOOP
+            blocked[successor] := blocked[successor] - 1;
+            IF blocked[successor] = 0 THEN
+                free := free || successor;
+            END IF;
+        END LOOP;
+        place := place + 1;
+    END LOOP;
+    IF place > cardinality(names) OR names IS NULL THEN
+        RETURN;
+    END IF;
+
+    -- Each of them waits for another one of them. After enough steps from one to the next, we are in the cycle.
+    FOR other IN 1 .. cardinality(names) LOOP
+        IF blocked[other] > 0 THEN
+            FOREACH successor IN ARRAY successors[other]::integer[] LOOP
+                waits_for[successor] := other;
+            END LOOP;
+            place := other;
+        END IF;
+    END LOOP;
+    FOR step IN 1 .. cardinality(names) LOOP
+        place := waits_for[place];
+    END LOOP;
+    path := names[place];
+    successor := place;
+    LOOP
+        successor := waits_for[successor];
+        path := path || ' waits for ' || names[successor];
+        EXIT WHEN successor = place OR length(path) > 2000;
+    END LOOP;
+    PERFORM @extschema@._inbox_raise_invalid('the release conditions form a cycle', path, 'Remove one of these predecessors.');
+END $$;
+
+-- Checks the element "messages" of a declaration, and returns the rows that declare its types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_types(sequence text, messages jsonb)
+RETURNS @extschema@.sequence_message_type[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    types @extschema@.sequence_message_type[];
+BEGIN
+    PERFORM @extschema@._inbox_check_limit('messages', jsonb_array_length(messages), 2000, 'message types');
+    PERFORM @extschema@._inbox_check_limit('messages',
+        jsonb_array_length(jsonb_path_query_array(messages, '$[*].releaseCondition.** ? (@.type() == "string")')), 10000,
+        'predecessors in all release conditions');
+    IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN     -- an object and an array for each condition
+        PERFORM @extschema@._inbox_check_limit('messages', 101, 100, 'levels');
+    END IF;
+    types := ARRAY(
+        SELECT @extschema@._inbox_read_type(sequence, element) FROM jsonb_array_elements(messages) AS element);
+    PERFORM @extschema@._inbox_check_order(types);
+    RETURN types;
+END $$;
+
+-- A transaction with an older snapshot would overlook the newest instances and messages of a sequence.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE serialization_failure USING
+            MESSAGE = 'a declaration can only be replaced or dropped at READ COMMITTED',
+            HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
+    END IF;
+END $$;
+
+-- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes: another
+-- service may have declared them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    removed    text[];
+    unfinished record;
+BEGIN
+    IF known.ordering <> declared.ordering
+        AND EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name)
+    THEN
+        RAISE object_in_use USING
+            MESSAGE = format(
+                'the ordering of sequence "%s" cannot change while it has instances', @extschema@._inbox_shorten(declared.name)),
+            HINT = 'Declare a sequence with another name.';
+    END IF;
+
+    -- Other orderings do not look into the ring, and would process its messages again.
+    IF known.ordering = 'arrival' AND declared.ordering <> 'arrival' AND EXISTS (
+        SELECT FROM @extschema@.sequence_message_type t JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
+        WHERE t.sequence_name = declared.name
+        UNION ALL
+        SELECT FROM @extschema@.inbox_claim_run)     -- a packed claim does not tell its type
+    THEN
+        RAISE object_in_use USING
+            MESSAGE = format('the ordering of sequence "%s" cannot change while the inbox remembers its messages',
+                @extschema@._inbox_shorten(declared.name)),
+            HINT = 'Declare a sequence with another name and other message types.';
+    END IF;
+
+    removed := ARRAY(
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name
+        EXCEPT SELECT element ->> 'type' FROM jsonb_array_elements(declared.messages) AS element
+        ORDER BY 1);
+    SELECT m.id, m.message_type AS type INTO unfinished
+    FROM unnest(removed) AS type
+    CROSS JOIN LATERAL (
+        SELECT o.* FROM @extschema@.sequenced_message o
+        WHERE o.message_type = type AND o.sequence_instance_id IS NOT NULL AND o.state <> 'SKIPPED'
+        ORDER BY o.idempotence_id       -- only one index has this order
+        LIMIT 1) AS m
+    LIMIT 1;
+    IF FOUND THEN
+        RAISE object_in_use USING
+            MESSAGE = format('message type "%s" still has unfinished messages', @extschema@._inbox_shorten(unfinished.type)),
+            DETAIL = format('One of them is message %s.', unfinished.id),
+            HINT = 'Wait until they are processed, or end them with inbox_skip().';
+    ELSIF removed <> '{}' THEN
+        RAISE NOTICE USING
+            MESSAGE = format('sequence "%s" no longer has these message types: %s',
+                @extschema@._inbox_shorten(declared.name), left(array_to_string(removed, ', '), 2000)),
+            HINT = 'If another service has declared them, give each service a sequence with its own name.';
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
+    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]', ordering text DEFAULT 'conditions',
+    on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    known    @extschema@.sequence_type;
+    declared @extschema@.sequence_type;
+    types    @extschema@.sequence_message_type[];
+    type     @extschema@.sequence_message_type;
+    unused   text;
+    instance @extschema@.sequence_instance;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
+    PERFORM @extschema@._inbox_check_text(argument, given, 1000)
+    FROM (VALUES ('retention', retention::text), ('messages', jsonb_typeof(messages)), ('ordering', ordering),
+        ('on_failure', on_failure), ('expiry_grace', expiry_grace::text)) AS v (argument, given);
+    IF retention <= interval '0' OR expiry_grace < interval '0' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('retention must be positive and expiry_grace not negative: "%s", "%s"', retention, expiry_grace),
+            'retention is how long an instance is kept, expiry_grace how much later an open one expires.',
+            'Pass intervals such as ''14 days''.');
+    ELSIF greatest(retention, expiry_grace) > interval '1000 years'
+        OR greatest(abs(extract(year FROM retention)), abs(extract(year FROM expiry_grace))) > 1000
+    THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('retention and expiry_grace must be at most 1000 years: "%s", "%s"', retention, expiry_grace),
+            'Postgres cannot store a later end of an instance.', 'Pass intervals such as ''14 days''.');
+    ELSIF ordering NOT IN ('conditions', 'position', 'arrival') THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('ordering is not valid: "%s"', @extschema@._inbox_shorten(ordering)),
+            'Messages are ordered by release conditions, by positions, or as they arrive.',
+            'Use ''conditions'', ''position'' or ''arrival''.');
+    ELSIF on_failure NOT IN ('block', 'skip') THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('on_failure is not valid: "%s"', @extschema@._inbox_shorten(on_failure)),
+            'Successors of a failed message wait for it, or they do not.', 'Use ''block'' or ''skip''.');
+    ELSIF jsonb_typeof(messages) <> 'array' THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
+    END IF;
+
+    IF ordering = 'arrival' AND messages = '[]' THEN
+        messages := jsonb_build_array(jsonb_build_object('type', sequence_name));
+    END IF;
+    unused := array_to_string(ARRAY[
+        CASE WHEN ordering <> 'position' AND messages @> '[{"final": true}]' THEN 'final' END,
+        CASE WHEN ordering <> 'conditions' AND messages @> '[{"optional": true}]' THEN 'optional' END,
+        CASE WHEN ordering <> 'conditions' AND jsonb_path_exists(messages, '$[*].releaseCondition ? (@ != null)') THEN 'releaseCondition' END], ', ');
+    IF unused <> '' THEN
+        RAISE WARNING USING
+            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
+                @extschema@._inbox_shorten(sequence_name), unused),
+            HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
+    END IF;
+
+    -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
+    declared := ROW(
+        sequence_name, retention, ordering, on_failure, recording_until, expiry_grace, clock_timestamp(), messages,
+        ARRAY(
+            SELECT element ->> 'type' FROM jsonb_array_elements(messages) AS element
+            WHERE ordering = 'position' AND element @> '{"final": true}'
+               OR ordering = 'conditions' AND NOT element @> '{"optional": true}'));
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;     -- 40001 if changed after the snapshot
+    END IF;
+    SELECT s.* INTO known FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
+    known.declared_at := declared.declared_at;
+    IF known = declared THEN
+        RETURN;
+    ELSIF known.name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_require_read_committed();
+    END IF;
+    types := @extschema@._inbox_read_types(sequence_name, messages);
+
+    -- All checks that can take long come before this lock. inbox_receive() and inbox_next() write to this table before they
+    -- read the declaration. This lock waits for the
+    -- transactions that use the old declaration, and makes new ones wait until they can see the new one.
+    LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
+    SELECT s.* INTO known FROM @extschema@.sequence_type s WHERE s.name = sequence_name;     -- may have changed since
+
+    PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
+    INSERT INTO @extschema@.sequence_type VALUES (declared.*)
+    ON CONFLICT ON CONSTRAINT sequence_type_pkey DO UPDATE SET
+        retention = EXCLUDED.retention,
+        ordering = EXCLUDED.ordering,
+        on_failure = EXCLUDED.on_failure,
+        recording_until = EXCLUDED.recording_until,
+        expiry_grace = EXCLUDED.expiry_grace,
+        declared_at = EXCLUDED.declared_at,
+        messages = EXCLUDED.messages,
+        required_types = EXCLUDED.required_types;
+    IF known.retention <> retention THEN     -- also holds for the existing instances
+        UPDATE @extschema@.sequence_instance i
+        SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + retention) AT TIME ZONE 'UTC'
+        WHERE i.name = sequence_name AND i.retain_until < 'infinity';
+    END IF;
+    DELETE FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence_name;
+    SELECT o.* INTO type
+    FROM unnest(types) AS t JOIN @extschema@.sequence_message_type o ON o.message_type = t.message_type LIMIT 1;
+    IF FOUND THEN
+        RAISE duplicate_object USING
+            MESSAGE = format('message type "%s" already belongs to sequence "%s"',
+                @extschema@._inbox_shorten(type.message_type), @extschema@._inbox_shorten(type.sequence_name)),
+            HINT = 'A message type belongs to one sequence at most. Choose a qualified name.';
+    END IF;
+    FOREACH type IN ARRAY types LOOP
+        INSERT INTO @extschema@.sequence_message_type VALUES (type.*)
+        ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared the type after the snapshot
+    END LOOP;
+
+    FOR instance IN
+        SELECT i.* FROM @extschema@.sequence_instance i
+        WHERE i.name = sequence_name AND EXISTS (
+            SELECT FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
+            OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
+    LOOP
+        IF ordering = 'arrival' AND @extschema@._inbox_first_in_line(instance.id) IS NOT NULL THEN     -- dead letters hold back again
+            PERFORM @extschema@._inbox_reopen(instance);
+            instance := @extschema@._inbox_lock_instance(instance.id);
+        END IF;
+        PERFORM @extschema@._inbox_release_successors(instance);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
+    'declares a sequence, or replaces its declaration and releases the waiting messages that may now be processed';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
+    PERFORM @extschema@._inbox_require_read_committed();
+    LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
+    IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
+        RAISE dependent_objects_still_exist USING
+            MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
+            HINT = 'Wait until housekeeping has removed them, or delete them from sequence_instance.';
+    END IF;
+
+    DELETE FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_drop_sequence IS 'drops the declaration of a sequence that has no instances';
+DROP FUNCTION IF EXISTS @extschema@._inbox_declare_type(text, jsonb), @extschema@._inbox_check_order(text);
+-- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
+-- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+
+-- Whether new claims fill the current table. Then older ones are packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
+BEGIN
+    RETURN pg_relation_size(current) > 0
+        AND pg_total_relation_size(current) >= pg_size_bytes(@extschema@._inbox_read_setting('claim_table_size'));
+END $$;
+
+-- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
+-- then it always fits into a block and leaves no room for another one, and the compiled code finds it without the index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    written bigint;
+BEGIN
+    EXECUTE format($query$
+        WITH written AS (
+            INSERT INTO @extschema@.inbox_packed_%s AS p (page, hashes)
+            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '') FROM unnest($2) AS u (hash) GROUP BY 1
+            RETURNING length(p.hashes) / 12 AS hashes)
+        SELECT coalesce(sum(w.hashes), 0) FROM written w $query$, run) INTO written USING pages, hashes;
+    RETURN written;
+END $$;
+
+-- Returns a table for a new run. One must be left for merging.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_free_run(to_merge boolean) RETURNS integer
+LANGUAGE sql AS $$
+    SELECT min(i) FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r)
+    HAVING to_merge OR count(*) > 1 $$;
+
+-- Packs the next claims of the table that is emptied next.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    run         integer := @extschema@._inbox_free_run(false);
+    oldest      text := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+    first       text[] := coalesce(ring.packed_to, '{"",""}');
+    last        text[];
+    claims      text;
+    hashes      bytea[];
+    pages       bigint;
+    packed_from timestamptz;
+    packed_to   timestamptz;
+BEGIN
+    -- If the table was never sealed, its claims come from a dump that is being restored, or it is empty. _inbox_empty_tables() finds out.
+    IF run IS NULL OR ring.packed_at IS NOT NULL OR ring.oldest_sealed_at = '-infinity' OR NOT @extschema@._inbox_is_full(ring) OR EXISTS (
+        -- A subscriber of an older publication would lose the claims.
+        SELECT FROM pg_publication_rel p
+        WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
+            SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass))
+    THEN
+        RETURN false;
+    END IF;
+
+    EXECUTE format(
+        'SELECT ARRAY[c.consumer, c.message_id] FROM %s c WHERE (c.consumer, c.message_id) > ($1, $2)
+         ORDER BY c.consumer, c.message_id OFFSET $3 - 1 LIMIT 1', oldest) INTO last USING first[1], first[2], at_most;
+    claims := format('FROM %s c WHERE (c.consumer, c.message_id) > (%L, %L)', oldest, first[1], first[2]);
+    IF last IS NOT NULL THEN
+        claims := claims || format(' AND (c.consumer, c.message_id) <= (%L, %L)', last[1], last[2]);
+    END IF;
+    -- The lock makes sure that the claim is not being given back.
+    EXECUTE format(
+        'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
+         SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
+         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE ON CONFLICT DO NOTHING', claims);
+    EXECUTE format('SELECT min(c.claimed_at), max(c.claimed_at), array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
+    INTO packed_from, packed_to, hashes USING ring.salt;
+    IF hashes IS NOT NULL THEN
+        pages := cardinality(hashes) / 500 + 1;
+        INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages)
+        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to, @extschema@._inbox_write_pages(run, pages, hashes), pages);
+    END IF;
+    UPDATE @extschema@.inbox_claim_ring r SET
+        packed_to = last, packed_at = CASE WHEN last IS NULL THEN clock_timestamp() END
+    WHERE r.generation = ring.generation;
+    RETURN true;
+END $$;
+
+-- Merges runs, some pages at a time. A run is merged with all newer ones when these have as many claims together. So a
+-- billion claims are in about ten runs, and each claim is written six times. A run that covers a longer time would keep expired claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    free    integer := @extschema@._inbox_free_run(true);
+    quarter interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
+    merging @extschema@.inbox_claim_run;
+    source  @extschema@.inbox_claim_run;
+    first   bigint;
+    last    bigint;
+    part    bytea[];
+    hashes  bytea[] := '{}';
+    written bigint;
+BEGIN
+    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
+    IF NOT FOUND THEN
+        WITH newer AS (
+            SELECT r.*, row_number() OVER w AS runs, sum(r.claims) OVER w AS total,
+                min(r.claimed_from) OVER w AS first, max(r.claimed_to) OVER w AS last, max(r.claimed_to - r.claimed_from) OVER w AS longest
+            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY'
+            WINDOW w AS (ORDER BY r.generation DESC, r.claimed_to DESC, r.id))
+        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
+        SELECT free, 'MERGING', max(n.generation), min(n.claimed_from), max(n.claimed_to), 0,
+            sum(n.claims)::bigint / 500 + 1, array_agg(n.id), sum(n.claims)::bigint / at_most + 1, 0
+        FROM newer n
+        WHERE n.runs <= (
+            SELECT max(o.runs) FROM newer o
+            WHERE o.runs >= 3 AND 2 * o.claims <= o.total AND o.last - o.first <= greatest(quarter, o.longest))
+        HAVING count(*) > 0 AND free IS NOT NULL
+        RETURNING r.* INTO merging;
+    END IF;
+    IF merging.id IS NULL THEN
+        RETURN false;
+    END IF;
+
+    first := merging.merged * merging.pages / merging.slices;
+    last := (merging.merged + 1) * merging.pages / merging.slices - 1;
+    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
+        EXECUTE format($query$
+            SELECT array_agg(h.hash)
+            FROM @extschema@.inbox_packed_%s p
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            WHERE p.page BETWEEN $1 * $4 / $3 AND ($2 + 1) * $4 / $3 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $1 AND $2
+              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $5)
+            $query$, source.id) INTO part USING first, last, merging.pages, source.pages, source.generation;
+        hashes := hashes || part;
+    END LOOP;
+
+    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, merged = r.merged + 1 WHERE r.id = merging.id;
+    IF merging.merged + 1 = merging.slices THEN
+        UPDATE @extschema@.inbox_claim_run r SET
+            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
+        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    old_timeout text;
+    has_worked  boolean := false;
+BEGIN
+    IF NOT @extschema@._inbox_is_full(ring) AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
+        RETURN false;
+    END IF;
+    old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
+    -- Keeps rotations away, and a second step at the same time.
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation FOR NO KEY UPDATE;
+    IF FOUND THEN
+        BEGIN
+            has_worked := @extschema@._inbox_pack_claims(ring, at_most);
+        EXCEPTION
+            WHEN lock_not_available THEN     -- somebody is changing an old claim, so the ring cannot rotate anyway
+                has_worked := false;
+        END;
+        has_worked := has_worked OR @extschema@._inbox_merge_runs(at_most);
+        -- Do not wait until the old tables are emptied: a dump can miss their rows, but have the list from before.
+        UPDATE @extschema@.inbox_claim_ring r SET runs = @extschema@._inbox_ready_runs()
+        WHERE r.generation = ring.generation AND r.runs IS DISTINCT FROM @extschema@._inbox_ready_runs();
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN has_worked;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+-- Retention: ends and deletes sequence instances, deletes dead letters, and rotates the ring.
+
+-- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
+-- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
+-- is enough that the claims of the other one are packed. The minute is for pg_dump, which locks tables after its snapshot.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    retention interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN least(
+        greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),
+        CASE
+            WHEN NOT @extschema@._inbox_is_full(ring) THEN NULL
+            WHEN ring.oldest_sealed_at = '-infinity' THEN '-infinity'
+            ELSE ring.packed_at + interval '1 minute'
+        END);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
+BEGIN
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    RETURN ring;
+END $$;
+
+-- Returns the runs whose tables can be emptied: expired ones, and those that were merged before the snapshot of any dump. What is in
+-- inbox_claim_kept is deleted before its claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs() RETURNS SETOF @extschema@.inbox_claim_run
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    retention interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN QUERY SELECT r.* FROM @extschema@.inbox_claim_run r
+    WHERE r.state = 'REPLACED' AND r.changed_at < now - interval '1 minute'
+       OR r.state = 'READY' AND r.claimed_to < now - retention
+          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= r.claimed_to)
+          AND NOT EXISTS (     -- a new run could take its table
+              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+END $$;
+
+-- Returns what inbox_claim_ring stores about the runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN (
+        SELECT array_agg(n.number ORDER BY r.id, n.place)
+        FROM @extschema@.inbox_claim_run r
+        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
+        WHERE r.state = 'READY');
+END $$;
+
+-- If it is time, empties the oldest table of the ring and makes it the current one. Also empties the tables of old runs. Gives up if
+-- another transaction is in the way. If this has locked the ring, new claims wait until this transaction ends.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(OUT rotated boolean, OUT has_locked boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    old_timeout text;
+    now         timestamptz;
+    due         timestamptz;
+    next        text;
+    has_rows    boolean := false;
+    run         @extschema@.inbox_claim_run;
+BEGIN
+    rotated := false;
+    has_locked := false;
+    -- A transaction does not wait for its own lock, so it must not rotate after it has written a claim.
+    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring) AND NOT EXISTS (SELECT FROM @extschema@._inbox_old_runs()) OR EXISTS (
+        SELECT FROM pg_locks l
+        WHERE l.pid = pg_backend_pid() AND l.relation = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row')
+    THEN
+        RETURN;
+    END IF;
+
+    -- An error in this block releases its locks immediately.
+    BEGIN
+        old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
+        LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
+        now := clock_timestamp();     -- all claims were committed before this
+        ring := @extschema@._inbox_read_ring();
+        IF ring IS NULL THEN     -- only the schema of inbox.sql was restored
+            INSERT INTO @extschema@.inbox_claim_ring AS r VALUES (0, '-infinity', '-infinity') RETURNING r.* INTO ring;
+        END IF;
+
+        FOR run IN SELECT * FROM @extschema@._inbox_old_runs() LOOP
+            EXECUTE format('LOCK TABLE @extschema@.inbox_packed_%s IN ACCESS EXCLUSIVE MODE NOWAIT', run.id);
+            EXECUTE format('TRUNCATE @extschema@.inbox_packed_%s', run.id);
+            DELETE FROM @extschema@.inbox_claim_run r WHERE r.id = run.id;
+        END LOOP;
+
+        -- Another transaction may have just rotated the ring. Citus cannot compute this time in a condition with a table.
+        due := @extschema@._inbox_next_rotation(ring);
+        IF now >= due AND (ring.packed_at IS NOT NULL OR NOT EXISTS (
+            SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= ring.oldest_sealed_at))
+        THEN
+            -- Do not wait for this lock. New claims are already waiting at the gate, and a parallel pg_dump fails if another
+            -- session waits for an exclusive lock on a table that it is dumping.
+            next := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', next);
+            IF ring.oldest_sealed_at = '-infinity' THEN
+                EXECUTE format('SELECT EXISTS (SELECT FROM %s)', next) INTO has_rows;
+            END IF;
+            IF has_rows THEN
+                -- A dump is being restored, and the ring's row is still missing. The age of these claims is unknown.
+                ring.oldest_sealed_at := now;
+            ELSE
+                EXECUTE format('TRUNCATE %s', next);
+                DELETE FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
+                    SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
+                rotated := true;
+            END IF;
+        END IF;
+
+        -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
+        DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation;
+        IF rotated THEN
+            ring.generation := ring.generation + 1;
+            ring.oldest_sealed_at := ring.sealed_at;
+            ring.sealed_at := now;
+            ring.packed_to := NULL;
+            ring.packed_at := NULL;
+        END IF;
+        ring.runs := @extschema@._inbox_ready_runs();
+        INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
+        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+        has_locked := true;
+    EXCEPTION
+        WHEN lock_not_available THEN
+            rotated := false;
+        WHEN internal_error THEN
+            -- This is how Citus reports a lock timeout on another node.
+            IF NOT SQLERRM ^@ 'failure on connection' THEN
+                RAISE;
+            END IF;
+            rotated := false;
+    END;
+END $$;
+DROP FUNCTION IF EXISTS @extschema@._inbox_rotate();
+
+-- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    removed        bigint;
+BEGIN
+    DELETE FROM @extschema@.inbox_claim_returned b
+    WHERE b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    WITH expired AS (
+        DELETE FROM @extschema@.inbox_claim_kept c
+        WHERE c.ctid = ANY (ARRAY(
+            SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
+            ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED))
+        RETURNING c.consumer, c.message_id),
+    skipped AS (
+        DELETE FROM @extschema@.sequenced_message m USING expired e
+        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED')
+    SELECT count(*) INTO removed FROM expired;
+    RETURN removed;
+END $$;
+
+-- Deletes the expired dead letters of plain consumers. Returns their number.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    failed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    removed       bigint;
+BEGIN
+    -- The index can answer the first line.
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL AND o.created_at < failed_before
+          AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
+        LIMIT batch_size
+        FOR UPDATE SKIP LOCKED));
+    GET DIAGNOSTICS removed = ROW_COUNT;
+    RETURN removed;
+END $$;
+
+-- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
+-- a list, returns any of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now           timestamptz := clock_timestamp();
+    failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+BEGIN
+    RETURN ARRAY(
+        SELECT i.id
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state IN ('CLOSED', 'EXPIRED')
+          AND i.retain_until BETWEEN '-infinity' AND now     -- a range, so that Postgres expects few rows and uses the index
+          AND (candidates IS NULL OR i.id = ANY (candidates))
+          AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.sequential_inbox_idempotence c
+              WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.sequenced_message m
+              WHERE m.sequence_instance_id = i.id AND (
+                  m.state IN ('WAITING', 'READY') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+        LIMIT batch_size);
+END $$;
+
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. Such
+-- instances also have claims of their own, which are kept for claim_retention. If a declaration gives a stream an end, its instances
+-- get one, too. Returns the number of changes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    now            timestamptz := clock_timestamp();
+    claimed_before timestamptz := now - @extschema@._inbox_read_setting('claim_retention')::interval;
+    ended          record;
+    type           text;
+    old            text[];
+    changes        bigint := 0;
+    count          bigint;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id
+        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state IN ('OPEN', 'EXPIRED')
+          AND o.retain_until BETWEEN '-infinity' AND now
+        LIMIT batch_size
+        FOR UPDATE OF o SKIP LOCKED));
+    GET DIAGNOSTICS changes = ROW_COUNT;
+    FOR ended IN
+        SELECT o.id, now + s.retention AS expiry
+        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN' AND o.retain_until = 'infinity'
+        LIMIT batch_size
+        FOR UPDATE OF o SKIP LOCKED
+    LOOP
+        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
+        changes := changes + 1;
+    END LOOP;
+
+    FOR type IN
+        SELECT t.message_type FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
+    LOOP
+        old := ARRAY(
+            SELECT c.idempotence_id
+            FROM (
+                SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
+                WHERE o.message_type = type
+                ORDER BY o.idempotence_id
+                LIMIT batch_size) AS c
+            WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
+                SELECT FROM @extschema@.sequenced_message m
+                WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL));
+        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = ANY (old);
+        GET DIAGNOSTICS count = ROW_COUNT;
+        changes := changes + count;
+    END LOOP;
+    RETURN changes;
+END $$;
+
+-- Other joins than nested loops would read all instances or all claims.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
+RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+DECLARE
+    now        timestamptz := clock_timestamp();
+    instance   @extschema@.sequence_instance;
+    ended      bigint[];
+    kept       bigint;
+    has_locked boolean;
+BEGIN
+    IF (batch_size >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('batch_size must be at least 1: %s', batch_size),
+            'It limits how many instances and dead letters one call ends or deletes.', 'Leave it out for the default.');
+    END IF;
+    closed := 0;
+    expired := 0;
+    removed := 0;
+    rotated := false;
+    more := false;
+    IF pg_is_in_recovery() THEN
+        RETURN NEXT;
+        RETURN;
+    END IF;
+
+    -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
+    LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
+    kept := @extschema@._inbox_keep_streams(batch_size);
+    -- An uncommitted claim locks its instance, so this skips the instance.
+    FOR instance IN
+        SELECT i.*
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
+          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        LIMIT batch_size
+        FOR UPDATE OF i SKIP LOCKED
+    LOOP
+        IF @extschema@._inbox_is_complete(instance) THEN
+            PERFORM @extschema@._inbox_end_instance(instance.id, 'CLOSED', false, NULL);
+            closed := closed + 1;
+        ELSE
+            PERFORM @extschema@._inbox_end_instance(instance.id, 'EXPIRED', false, 'the sequence instance expired');
+            expired := expired + 1;
+        END IF;
+    END LOOP;
+
+    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
+    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
+    ended := @extschema@._inbox_removable_instances(ended, batch_size);     -- a message may have arrived before the lock
+    DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
+    GET DIAGNOSTICS removed = ROW_COUNT;
+
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
+        @extschema@._inbox_remove_kept_claims(batch_size)) >= batch_size;
+    SELECT e.rotated, e.has_locked INTO rotated, has_locked FROM @extschema@._inbox_empty_tables() AS e;
+    -- If the ring is locked, new claims wait until this transaction ends. So the next call goes on.
+    more := more OR CASE
+        WHEN has_locked THEN EXISTS (SELECT FROM @extschema@.inbox_claim_run)
+        ELSE @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500)
+    END;
+    RETURN NEXT;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
+    'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each call';
+-- Functions of the compiled library. uncompiled.sql has the same functions in SQL.
+--
+-- The number at the end of a symbol stands for the contract between this script and the library. A change of an argument, of a
+-- result, of an SQL function that the library calls, or of the tables that it reads needs a new number:
+--
+--   * A newer library keeps the old symbols. So it works with an older script until somebody runs ALTER EXTENSION ... UPDATE.
+--   * After that, older connections still have the old library. It lacks the new symbols, so they get an error. With the old
+--     symbols, they would follow the old rules: 0.3.0 would claim a message again whose claim is packed.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_4_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
+    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_sequenced_3_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
+    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_4_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
+    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_3_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
+    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_4_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
+    'claims many messages for a plain consumer; returns one value for each id, in the same order';
+
+-- The library receives a message that arrives in order. In all other cases, it calls the function that receive.sql has created. Here
+-- that function gets another name. A database that is not in UTF-8 keeps it as it is.
+DO $install$
+DECLARE
+    definition text := pg_get_functiondef('@extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)'::regprocedure);
+BEGIN
+    IF getdatabaseencoding() <> 'UTF8' THEN
+        RETURN;
+    END IF;
+    EXECUTE regexp_replace(definition, '[.]inbox_receive[(]', '._inbox_receive(');     -- the first one only
+    EXECUTE $sql$
+        CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+            message_type text, idempotence_id text, context_id text,
+            payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+            "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+            OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+        LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_4_wrapper' $sql$;
+END $install$;
+
+-- The library calls this after a message that may complete its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_lock_instance(instance));
+END $$;
+
+-- The next functions look something up in an index.
+
+-- Whether a message may be stored. Does not distinguish a message type and a plain consumer of the same name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_is_stored_3_wrapper';
+
+-- Whether an instance stores a message in this state, or in any. The instance of a plain consumer is NULL and stores none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stores(instance bigint, message_state text DEFAULT NULL) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_stores_3_wrapper';
+
+-- Of the given message types, returns those that have a processed message in an instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_processed_types_3_wrapper';
+
+-- False: an instance is certainly not complete. Otherwise, _inbox_is_complete() decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_may_be_complete_3_wrapper';
+
+-- Returns the value of the parameter sequential_inbox.NAME, or NULL if it is not set.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
+LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'inbox_parameter_4_wrapper';
+
+-- Counts an event in inbox_stat and returns it. The decisions of inbox_receive() are such events.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_3_wrapper';
+
+-- Calls inbox_grant() from the script of an upgrade. pg_dump saves these privileges, although it leaves out those that a
+-- script grants itself.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_again(role text, access text) RETURNS void
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_grant_again_4_wrapper';
+
+-- The filter of sealed claims. Most messages are new, so the library would search the indexes of both sealed tables for nothing. The
+-- filter has a short hash of each claim: if that of a message is missing, neither table has its claim. If there is no filter since the
+-- last rotation, the library searches the indexes.
+--
+-- The filter is no data: it is not dumped or replicated, and a crash empties it. Claims do not wait for its lock.
+CREATE UNLOGGED TABLE IF NOT EXISTS @extschema@._inbox_filter (page bytea NOT NULL) WITH (fillfactor = 10, autovacuum_enabled = off);
+ALTER TABLE @extschema@._inbox_filter ALTER page SET STORAGE PLAIN;
+COMMENT ON TABLE @extschema@._inbox_filter IS 'internal';
+COMMENT ON COLUMN @extschema@._inbox_filter.page IS 'time of the last rotation, number of pages, number of this page, and sorted hashes of 4 bytes';
+
+-- Makes the filter after a rotation. Returns false if there is nothing to do, or if another transaction is in the way. The library finds a
+-- page by its number, so each page has a block of its own.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
+LANGUAGE plpgsql SET lock_timeout TO '100ms' AS $$
+DECLARE
+    ring   @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    sealed regclass[] := ARRAY['@extschema@.inbox_claim_' || (ring.generation + 1) % 3, '@extschema@.inbox_claim_' || (ring.generation + 2) % 3];
+BEGIN
+    IF isfinite(ring.sealed_at) IS NOT TRUE     -- there was no rotation, or a dump is being restored
+        OR EXISTS (SELECT FROM @extschema@._inbox_filter f WHERE substring(f.page FOR 8) = timestamptz_send(ring.sealed_at))
+        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND 512 * 1048576     -- larger tables take too long
+                -- A table gets a new file when it is emptied. While it has its first one, a dump may be filling it.
+                OR bool_or(pg_relation_size(s.id) > 0 AND pg_relation_filenode(s.id) = s.id) FROM unnest(sealed) AS s (id))
+        OR @extschema@._inbox_enter_ring() <> ring.generation
+    THEN
+        RETURN false;
+    END IF;
+    TRUNCATE @extschema@._inbox_filter;
+    INSERT INTO @extschema@._inbox_filter (page)
+    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page) || string_agg(DISTINCT h.hash, '')
+    FROM (
+        SELECT c.pages, ((c.hash >> 32 & 4294967295) * c.pages >> 32)::integer AS page, substring(int8send(c.hash) FROM 5) AS hash
+        FROM (
+            SELECT hashtextextended(p.message_id, hashtextextended(p.consumer, 0)) AS hash, (count(*) OVER () / 1700 + 1)::integer AS pages
+            FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3)) AS c) AS h
+    GROUP BY h.pages, h.page ORDER BY h.page;
+    RETURN true;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+DO $uncompiled$ BEGIN IF getdatabaseencoding() <> 'UTF8' THEN
+-- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in UTF-8.
+
+-- There are no statistics.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
+LANGUAGE sql RETURN event;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stores(instance bigint, message_state text DEFAULT NULL) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance     -- with a range, the index finds the state
+          AND m.state BETWEEN coalesce(message_state, '') AND coalesce(message_state, 'Z'));
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT t.type FROM unnest(types) AS t (type)
+        WHERE EXISTS (
+            SELECT FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.sequence_instance_id = instance AND c.message_type = t.type AND c.processed_at IS NOT NULL));
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN true;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_claim_plain(consumer, message_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
+    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence_id, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
+    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
+
+-- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    old_timeout text;
+    is_claimed  boolean;
+BEGIN
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    IF instance IS NULL THEN
+        is_claimed := @extschema@._inbox_claim_plain(type, key);
+    ELSE
+        is_claimed := @extschema@._inbox_claim_sequenced(type, key, instance);
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN CASE WHEN is_claimed THEN 'claimed' ELSE 'duplicate' END;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN 'in_flight';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
+LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
+    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF sequence_instance_id IS NULL THEN
+        PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
+    END IF;
+    RETURN @extschema@._inbox_try_claim(message_type, idempotence_id, sequence_instance_id);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
+    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
+COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
+    'claims many messages for a plain consumer; returns one value for each id, in the same order';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_again(role text, access text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@.inbox_grant(role, access);
+END $$;
+
+-- Only the compiled library uses the filter.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN false;
+END IF; END $uncompiled$;
+-- The settings that are data: they decide what an inbox does, so a dump and a standby have them too. A parameter of the
+-- server, such as sequential_inbox.claim_retention, wins over its row.
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_setting (
+    name        text COLLATE "C" PRIMARY KEY,
+    value       text NOT NULL,
+    description text NOT NULL
+);
+COMMENT ON TABLE @extschema@.inbox_setting IS 'Settings of the inbox; change the column value';
+COMMENT ON COLUMN @extschema@.inbox_setting.name IS 'name of the setting';
+COMMENT ON COLUMN @extschema@.inbox_setting.value IS 'its value';
+COMMENT ON COLUMN @extschema@.inbox_setting.description IS 'what it does';
+
+-- All settings with their defaults. They also apply if a row is missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_default_settings() RETURNS TABLE (name text, value text, description text)
+LANGUAGE sql IMMUTABLE AS $$
+VALUES
+    ('claim_retention', '14 days', 'how long a claim of a plain consumer protects against duplicates'),
+    ('dead_letter_retention', '30 days', 'how long a dead letter is kept'),
+    ('claim_table_size', '64 MB', 'how large the table of new claims gets before older claims are packed'),
+    ('rotation_lock_timeout', '100ms', 'how long inbox_housekeeping() may block new claims'),
+    ('notify', 'off', 'whether NOTIFY sequential_inbox announces messages that are ready')
+$$;
+
+-- Each setting has a line here. "NOT VALID" keeps what older versions have stored. rotation_lock_timeout is also a
+-- lock_timeout, which needs a short unit.
+ALTER TABLE @extschema@.inbox_setting DROP CONSTRAINT IF EXISTS inbox_setting_is_valid;
+ALTER TABLE @extschema@.inbox_setting ADD CONSTRAINT inbox_setting_is_valid CHECK (CASE name
+    WHEN 'claim_retention' THEN value::interval BETWEEN '0' AND '1000 years'
+    WHEN 'dead_letter_retention' THEN value::interval BETWEEN '0' AND '1000 years'
+    WHEN 'claim_table_size' THEN pg_size_bytes(value) >= 0
+    WHEN 'rotation_lock_timeout' THEN value ~ '^[0-9]+ ?(ms|s|min)$' AND value::interval BETWEEN '1 ms' AND '1 min'
+    WHEN 'notify' THEN value::boolean IS NOT NULL
+    ELSE false
+END) NOT VALID;
+
+-- Messages that become READY need a setting, so there is no SET clause, which takes time. The view inbox_settings calls this
+-- with any search_path.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_setting(name text) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+#variable_conflict use_variable
+DECLARE
+    setting pg_catalog.text := @extschema@._inbox_read_parameter(name);
+BEGIN
+    IF setting IS NULL THEN
+        SELECT s.value INTO setting FROM @extschema@.inbox_setting s WHERE s.name OPERATOR(pg_catalog.=) name;
+        IF NOT FOUND THEN
+            SELECT d.value INTO setting FROM @extschema@._inbox_default_settings() d WHERE d.name OPERATOR(pg_catalog.=) name;
+        END IF;
+    END IF;
+    RETURN setting;
+END $$;
+
+-- Citus cannot insert them with one statement.
+DO $$
+DECLARE
+    setting record;
+BEGIN
+    FOR setting IN SELECT * FROM @extschema@._inbox_default_settings() LOOP
+        IF NOT EXISTS (SELECT FROM @extschema@.inbox_setting s WHERE s.name = setting.name) THEN
+            INSERT INTO @extschema@.inbox_setting (name, value, description)
+            VALUES (setting.name, coalesce(@extschema@._inbox_read_parameter(setting.name), setting.value), setting.description);
+        END IF;
+    END LOOP;
+END $$;
+
+-- A dump is restored into a table that already has these rows. So a new row replaces the old one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    RETURN NEW;
+END $$;
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+        IF EXISTS (
+            SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.inbox_setting'::regclass AND t.tgname = 'inbox_setting_replace')
+        THEN
+            DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
+        END IF;
+    ELSE
+        CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
+            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting();
+        ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;     -- also for a subscription
+    END IF;
+END $$;
+-- Views, inbox_lookup() and inbox_check().
+
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
+    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c
+UNION ALL
+SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+FROM @extschema@._inbox_plain_claim c
+WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
+    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
+UNION ALL
+-- Streams have their claims in the ring, too. Those whose message is not stored are processed.
+SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
+    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
+FROM @extschema@.sequence_message_type t
+JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
+LEFT JOIN @extschema@.sequenced_message m
+    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
+WHERE c.place = 3 OR NOT EXISTS (
+    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id);
+COMMENT ON VIEW @extschema@.inbox_claims IS
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
+COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
+COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
+COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
+COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
+    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
+SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts, m.last_error,
+    m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name, i.context_id,
+    octet_length(m.payload) AS payload_size
+FROM @extschema@.sequenced_message m
+LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
+COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_name IS 'the sequence; NULL for a plain consumer''s message';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.context_id IS 'the context of the sequence instance';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.payload_size IS 'size of the payload in bytes; NULL: none is stored';
+
+-- Returns the message types that waiting messages of these types wait for. A view does not protect the functions that it calls
+-- from the search_path of its user, so this one sets its own.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    place bigint;
+    first bigint;
+BEGIN
+    SELECT @extschema@._inbox_first_in_line(i.id) INTO place
+    FROM @extschema@.sequence_instance i
+    WHERE i.id = instance AND @extschema@._inbox_has_line(i.next_position, i.retain_until);
+    IF place IS NOT NULL THEN
+        SELECT m.id INTO first
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = place;
+        RETURN ARRAY['message ' || first];
+    END IF;
+    RETURN (
+        SELECT array_agg(DISTINCT p.type ORDER BY p.type)
+        FROM @extschema@.sequence_message_type t
+        CROSS JOIN unnest(@extschema@._inbox_missing_types(instance, t.release_condition, t.predecessors)) AS p (type)
+        WHERE t.message_type = ANY (types));
+END $$;
+
+-- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
+CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
+SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
+    coalesce(i.name, m.message_type) AS name, m.message_type, m.idempotence_id, m.sequence_instance_id, i.context_id,
+    m.position, m.state::text, m.attempts, m.last_error,
+    CASE m.state WHEN 'READY' THEN m.state_changed_at ELSE m.next_attempt_at END AS next_attempt_at,
+    CASE
+        WHEN m.state <> 'FAILED' THEN lower(m.state)
+        WHEN m.next_attempt_at IS NULL THEN 'dead'
+        WHEN m.next_attempt_at > now() THEN 'retry'
+        ELSE 'overdue'
+    END AS status,
+    CASE
+        WHEN m.state <> 'WAITING' THEN NULL
+        WHEN i.next_position IS NOT NULL THEN ARRAY[format('position %s', i.next_position)]
+        ELSE @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type])
+    END AS waits_for,
+    octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at
+FROM @extschema@.sequenced_message m
+LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state <> 'SKIPPED';
+COMMENT ON VIEW @extschema@.inbox_messages IS 'Messages that are not processed yet, and what they wait for';
+COMMENT ON COLUMN @extschema@.inbox_messages.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
+COMMENT ON COLUMN @extschema@.inbox_messages.kind IS 'consumer or sequence';
+COMMENT ON COLUMN @extschema@.inbox_messages.name IS 'the plain consumer, or the sequence';
+COMMENT ON COLUMN @extschema@.inbox_messages.message_type IS 'the message type, or the plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_messages.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_messages.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_messages.context_id IS 'the context of the sequence instance';
+COMMENT ON COLUMN @extschema@.inbox_messages.position IS 'position ordering: the place in the instance, from 1';
+COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED';
+COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
+COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
+COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS 'from when on inbox_next() may hand it out; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_messages.status IS
+    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead letter)';
+COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
+    'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
+COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
+COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
+COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
+SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at, nullif(i.retain_until, 'infinity') AS retain_until,
+    m.waiting, m.ready, m.failed, greatest(c.processed, s.passed) AS processed, i.next_position,
+    array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
+    m.oldest_waiting_at,
+    CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
+        THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
+    w.waits_for
+FROM @extschema@.sequence_instance i
+CROSS JOIN LATERAL (
+    SELECT count(*) FILTER (WHERE m.state = 'WAITING') AS waiting,
+        count(*) FILTER (WHERE m.state = 'READY') AS ready,
+        count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
+        min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
+        array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = i.id) AS m
+CROSS JOIN LATERAL (
+    SELECT count(*) AS processed
+    FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
+-- The claims of a stream do not say which instance they belong to.
+LEFT JOIN LATERAL (
+    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
+CROSS JOIN LATERAL (
+    SELECT CASE
+        WHEN m.waiting = 0 THEN NULL
+        WHEN i.next_position IS NOT NULL THEN ARRAY[format('position %s', i.next_position)]
+        ELSE @extschema@._inbox_waits_for(i.id, m.waiting_types)
+    END AS waits_for) AS w;
+DROP FUNCTION IF EXISTS @extschema@._inbox_blocked_on(bigint);
+COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
+COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
+COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
+COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS 'processed and skipped messages';
+COMMENT ON COLUMN @extschema@.inbox_sequences.next_position IS 'position ordering: the position that is processed next';
+COMMENT ON COLUMN @extschema@.inbox_sequences.blocked_on IS
+    'the message types, the position or the message that the waiting messages wait for';
+COMMENT ON COLUMN @extschema@.inbox_sequences.oldest_waiting_at IS 'since when the oldest of them has waited';
+COMMENT ON COLUMN @extschema@.inbox_sequences.expiring_soon IS 'open, and three quarters of the retention are over';
+COMMENT ON COLUMN @extschema@.inbox_sequences.waits_for IS 'the same as blocked_on, as an array';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT AS $$
+#variable_conflict use_column
+BEGIN
+    PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
+    RETURN QUERY
+        SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
+            coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
+            coalesce(m.state, CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
+            m.attempts, m.last_error
+        FROM (
+            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+            FROM @extschema@.inbox_claims c WHERE c.id1 = inbox_lookup.id1 AND c.id2 = inbox_lookup.id2
+            UNION ALL
+            SELECT v.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
+                CASE v.kind WHEN 'sequence' THEN p.claimed_to END
+            FROM (VALUES ('consumer', inbox_lookup.id1), ('sequence', chr(1) || inbox_lookup.id1)) AS v (kind, name)
+            CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[inbox_lookup.id2]) AS p
+            WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = inbox_lookup.id2)) AS c
+        FULL JOIN (
+            SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
+                CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
+            FROM @extschema@.sequenced_message m
+            WHERE m.message_type = inbox_lookup.id1 AND m.idempotence_id = inbox_lookup.id2) AS m
+        ON m.kind = c.kind;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
+    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); a packed claim was made between
+claimed_at and attributes ->> claimed_before';
+
+-- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that are
+-- processed in the meantime.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_suspects()
+RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
+LANGUAGE plpgsql AS $$
+#variable_conflict use_column
+DECLARE
+    has_runs boolean := EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+BEGIN
+    RETURN QUERY
+        SELECT p.problem, m.message_type, m.idempotence_id, m.sequence_instance_id
+        FROM @extschema@.sequenced_message m
+        LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        LEFT JOIN LATERAL (
+            SELECT * FROM @extschema@.inbox_claims c
+            WHERE c.id1 = m.message_type AND c.id2 = m.idempotence_id
+              AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
+            OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
+        CROSS JOIN LATERAL (VALUES
+            (m.state = 'FAILED' AND (c.kind IS NOT NULL OR has_runs AND EXISTS (SELECT FROM @extschema@._inbox_find_packed(
+                CASE WHEN i.id IS NULL THEN m.message_type ELSE chr(1) || m.message_type END, ARRAY[m.idempotence_id]))),
+                'failed, but claimed'),
+            -- The claim of a stream can expire while its message is stored.
+            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL OR @extschema@._inbox_ring_name('', i.id) IS NULL),
+                m.state || ' without a claim'),
+            (m.state IN ('WAITING', 'READY') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
+            (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
+            (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
+            (m.state IN ('WAITING', 'READY') AND i.id IS NULL, m.state || ' without an instance'),
+            (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
+            (m.state = 'WAITING' AND m.position <= i.next_position, 'waits, although it is next'),
+            (m.state = 'READY' AND m.next_attempt_at IS NULL, 'READY, but inbox_next() cannot find it')
+        ) AS p (is_true, problem)
+        WHERE p.is_true;
+    RETURN QUERY
+        SELECT 'waits, although its predecessors have passed', m.message_type, m.idempotence_id, m.sequence_instance_id
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        WHERE m.state = 'WAITING' AND s.ordering = 'conditions'
+          AND @extschema@._inbox_missing_types(m.sequence_instance_id, t.release_condition, t.predecessors) IS NULL;
+    RETURN QUERY
+        SELECT 'waits, although it is the first in line', m.message_type, m.idempotence_id, m.sequence_instance_id
+        FROM @extschema@.sequence_instance i
+        CROSS JOIN LATERAL (SELECT @extschema@._inbox_first_in_line(i.id) OFFSET 0) AS f (place)     -- once for each instance
+        JOIN @extschema@.sequenced_message m ON m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position = f.place
+        WHERE @extschema@._inbox_has_line(i.next_position, i.retain_until);
+    RETURN QUERY
+        SELECT 'claimed twice', ltrim(c.consumer, chr(1)), c.message_id, NULL::bigint
+        FROM @extschema@._inbox_plain_claim c
+        WHERE c.place < 3
+        GROUP BY c.consumer, c.message_id
+        HAVING count(*) > 1;
+    IF has_runs THEN     -- Citus never packs claims, and cannot do this
+        RETURN QUERY
+            SELECT 'claimed again after it was packed', ltrim(c.consumer, chr(1)), p.key, NULL::bigint
+            FROM (
+                SELECT o.consumer, array_agg(o.message_id) AS ids
+                FROM @extschema@._inbox_plain_claim o
+                WHERE o.place < 3 AND o.place <> (SELECT (max(r.generation) + 1) % 3 FROM @extschema@.inbox_claim_ring r)
+                GROUP BY o.consumer) AS c
+            CROSS JOIN LATERAL @extschema@._inbox_find_packed(c.consumer, c.ids) AS p;
+    END IF;
+END $$;
+
+-- Each statement has its own snapshot, because the function is volatile.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_check()
+RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    suspects text[] := ARRAY(SELECT s::text FROM @extschema@._inbox_suspects() AS s);
+BEGIN
+    IF suspects <> '{}' THEN
+        RETURN QUERY SELECT s.* FROM @extschema@._inbox_suspects() AS s WHERE s::text = ANY (suspects);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_check IS
+    'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the tables';
+-- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because Postgres
+-- prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id uuid) RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers, "position");
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE sql STABLE ROWS 2
+BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_lookup(id1, id2::text);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id text,
+    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql
+BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id uuid,
+    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql
+BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id uuid,
+    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql
+BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+-- The background worker, and the view of all settings.
+
+-- Each round of the worker updates the row. The fill factor leaves room for that on the page.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
+    singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
+    installed_at  timestamptz NOT NULL DEFAULT clock_timestamp(),
+    last_run_at   timestamptz,
+    last_error    text,
+    last_error_at timestamptz,
+    failures      integer NOT NULL DEFAULT 0,
+    next_run_at   timestamptz
+) WITH (fillfactor = 50);
+INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
+COMMENT ON TABLE @extschema@.inbox_worker_status IS 'What the background worker did last in this database';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
+    'when the extension was created; the worker starts a few rounds later';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_run_at IS 'when the worker last finished a round';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the newest error happened';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
+
+-- Does one batch of housekeeping for the background worker. Returns whether there is more to do. In the first three rounds
+-- after the installation, does nothing: a dump may be in the middle of being restored, table by table.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_work() RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    now        timestamptz := clock_timestamp();
+    pause      interval := @extschema@._inbox_read_setting('housekeeping_interval');
+    batch_size integer := @extschema@._inbox_read_setting('housekeeping_batch_size');
+    retention  text := @extschema@._inbox_read_parameter('claim_retention');
+    is_due     boolean;
+    more       boolean;
+BEGIN
+    -- "singleton" uses the index. The cost of reading the table would make Postgres compile the query, because enable_seqscan
+    -- is off.
+    SELECT now >= greatest(w.next_run_at, w.installed_at + 3 * pause) INTO is_due
+    FROM @extschema@.inbox_worker_status w WHERE w.singleton;
+    IF NOT is_due THEN
+        RETURN false;
+    END IF;
+    -- The next server may not have this parameter: a standby, or the target of a dump.
+    UPDATE @extschema@.inbox_setting s SET value = retention
+    WHERE s.name = 'claim_retention' AND s.value::interval < retention::interval;
+    SELECT h.more INTO more FROM @extschema@.inbox_housekeeping(batch_size) AS h;
+    IF NOT more THEN
+        UPDATE @extschema@.inbox_worker_status w SET last_run_at = now, failures = 0, next_run_at = NULL WHERE w.singleton;
+    END IF;
+    RETURN more;
+END $$;
+
+-- Stores an error of the background worker. The pause before the next attempt doubles with each failure, up to an hour.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_worker_error(error text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    pause interval := @extschema@._inbox_read_setting('housekeeping_interval');
+BEGIN
+    UPDATE @extschema@.inbox_worker_status w SET
+        last_run_at = now,
+        last_error = left(error, 2000),
+        last_error_at = now,
+        failures = w.failures + 1,
+        next_run_at = now + greatest(pause, least(pause * power(2, least(w.failures, 20)), interval '1 hour'))
+    WHERE w.singleton;
+END $$;
+
+CREATE OR REPLACE VIEW @extschema@.inbox_settings AS
+SELECT @extschema@._inbox_read_setting('preloaded')::boolean AS preloaded,
+    @extschema@._inbox_read_setting('housekeeping')::boolean AS housekeeping,
+    @extschema@._inbox_read_setting('housekeeping_interval')::interval AS housekeeping_interval,
+    @extschema@._inbox_read_setting('housekeeping_batch_size')::integer AS housekeeping_batch_size,
+    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''), '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
+    @extschema@._inbox_read_setting('claim_retention')::interval AS claim_retention,
+    @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
+    @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
+    @extschema@._inbox_read_setting('notify')::boolean AS notify,
+    (r.generation % 3)::integer AS current_table,
+    nullif(r.sealed_at, '-infinity') AS current_since,
+    r.generation AS rotations,
+    nullif(@extschema@._inbox_next_rotation(r), '-infinity') AS next_rotation_at,
+    w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at,
+    @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size
+FROM @extschema@._inbox_read_ring() AS r
+CROSS JOIN @extschema@.inbox_worker_status w;
+COMMENT ON VIEW @extschema@.inbox_settings IS
+    'One row: the settings of this session, the ring, and what the background worker did last';
+COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS
+    'the library is in shared_preload_libraries, so the background worker runs';
+COMMENT ON COLUMN @extschema@.inbox_settings.current_table IS 'the table of the ring that takes new claims';
+COMMENT ON COLUMN @extschema@.inbox_settings.current_since IS 'since when; NULL: since the beginning';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotations IS 'how often the ring has been rotated';
+COMMENT ON COLUMN @extschema@.inbox_settings.next_rotation_at IS 'when the ring can be rotated next; NULL: now';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_error IS 'the newest error of the background worker';
+
+-- A dump contains all tables, except the state of the background worker.
+SELECT pg_extension_config_dump('@extschema@.inbox_setting', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_type', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_message_type', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_instance', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_instance_id_seq', '');
+SELECT pg_extension_config_dump('@extschema@.sequential_inbox_idempotence', '');
+SELECT pg_extension_config_dump('@extschema@.sequenced_message', '');
+SELECT pg_extension_config_dump('@extschema@.sequenced_message_id_seq', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_0', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_1', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_2', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_ring', 'WHERE generation > 0');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_run', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_returned', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_kept', '');
+DO $$
+BEGIN
+    FOR i IN 0 .. 19 LOOP
+        PERFORM pg_extension_config_dump('@extschema@.inbox_packed_' || i, '');
+    END LOOP;
+END $$;
+-- Statistics: what the functions have returned since the server started, counted in shared memory.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_counters(missing_ok boolean DEFAULT false) RETURNS TABLE (
+    kind text,
+    name text,
+    claimed bigint,
+    duplicate bigint,
+    in_flight bigint,
+    waited bigint,
+    wait_time double precision,
+    received_process bigint,
+    received_buffered bigint,
+    received_duplicate bigint,
+    received_direct bigint,
+    received_rejected bigint,
+    received_in_flight bigint,
+    released bigint,
+    retried bigint,
+    failed bigint,
+    stats_since timestamptz
+)
+    LANGUAGE c STABLE PARALLEL SAFE ROWS 100
+    AS 'MODULE_PATHNAME', 'inbox_stat_counters_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_stat_counters(boolean) IS
+    'returns the rows of inbox_stat; without shared_preload_libraries, raises an error, or returns no row with missing_ok';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_reset(all_databases boolean DEFAULT false) RETURNS void
+    LANGUAGE c VOLATILE PARALLEL UNSAFE
+    AS 'MODULE_PATHNAME', 'inbox_stat_reset_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_stat_reset(boolean) IS
+    'sets the counters of this database, or of all databases, to zero';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_stat AS
+    SELECT * FROM @extschema@.inbox_stat_counters();
+COMMENT ON VIEW @extschema@.inbox_stat IS
+    'What the functions have returned since the server started, by consumer and message type; needs shared_preload_libraries';
+COMMENT ON COLUMN @extschema@.inbox_stat.kind IS
+    'consumer, sequence, or others: all further names of all databases';
+COMMENT ON COLUMN @extschema@.inbox_stat.name IS 'the consumer, or the message type';
+COMMENT ON COLUMN @extschema@.inbox_stat.claimed IS 'claims that were won';
+COMMENT ON COLUMN @extschema@.inbox_stat.duplicate IS 'claims of duplicates';
+COMMENT ON COLUMN @extschema@.inbox_stat.in_flight IS 'messages for which inbox_try_claim() returned in_flight';
+COMMENT ON COLUMN @extschema@.inbox_stat.waited IS 'messages that had to wait for another transaction';
+COMMENT ON COLUMN @extschema@.inbox_stat.wait_time IS 'how long they waited, in milliseconds';
+COMMENT ON COLUMN @extschema@.inbox_stat.received_process IS 'messages for which inbox_receive() returned process';
+COMMENT ON COLUMN @extschema@.inbox_stat.received_buffered IS 'messages for which inbox_receive() returned buffered';
+COMMENT ON COLUMN @extschema@.inbox_stat.received_duplicate IS 'messages for which inbox_receive() returned duplicate';
+COMMENT ON COLUMN @extschema@.inbox_stat.received_direct IS 'messages for which inbox_receive() returned direct';
+COMMENT ON COLUMN @extschema@.inbox_stat.received_rejected IS 'messages for which inbox_receive() returned rejected';
+COMMENT ON COLUMN @extschema@.inbox_stat.received_in_flight IS 'messages for which inbox_receive() returned in_flight';
+COMMENT ON COLUMN @extschema@.inbox_stat.released IS 'messages that inbox_next() handed out';
+COMMENT ON COLUMN @extschema@.inbox_stat.retried IS 'those of them that had failed before';
+COMMENT ON COLUMN @extschema@.inbox_stat.failed IS 'failures that were recorded';
+COMMENT ON COLUMN @extschema@.inbox_stat.stats_since IS 'since when this row counts';
+-- Metrics for exporters, one row for each sample. This finds unfinished messages and instances through indexes, and estimates
+-- the number of claims.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_metrics() RETURNS TABLE (
+    name text,
+    type text,
+    unit text,
+    help text,
+    labels jsonb,
+    value double precision
+)
+    LANGUAGE sql STABLE PARALLEL UNSAFE ROWS 100
+BEGIN ATOMIC
+    WITH metric (place, name, type, unit, help) AS (VALUES
+        (1, 'sequential_inbox_info', 'info', '', 'Versions of the extension and of its library.'),
+        (2, 'sequential_inbox_library_preloaded', 'gauge', '', 'Whether the library is in shared_preload_libraries.'),
+        (3, 'sequential_inbox_messages', 'gauge', '', 'Messages that are waiting or ready.'),
+        (4, 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds', 'How long the oldest waiting message has waited; 0 if there is none.'),
+        (5, 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds', 'How long the oldest ready message has not been fetched; 0 if there is none.'),
+        (6, 'sequential_inbox_dead_letters', 'gauge', '', 'Failed messages that nothing will retry.'),
+        (7, 'sequential_inbox_scheduled_retries', 'gauge', '', 'Failed messages that will be retried.'),
+        (8, 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds', 'How long the oldest retry that is due has not been fetched; 0 if none is due.'),
+        (9, 'sequential_inbox_instances_open', 'gauge', '', 'Open sequence instances.'),
+        (10, 'sequential_inbox_instances_expiring', 'gauge', '', 'Open sequence instances that have used three quarters of their retention.'),
+        (11, 'sequential_inbox_instances_expired', 'gauge', '', 'Expired sequence instances that are still kept.'),
+        (12, 'sequential_inbox_claim_table_rows', 'gauge', '', 'Estimated number of claims in a table.'),
+        (13, 'sequential_inbox_claim_table_bytes', 'gauge', 'bytes', 'Size of a claim table with its indexes.'),
+        (14, 'sequential_inbox_rotations_total', 'counter', '', 'Rotations of the claim ring.'),
+        (15, 'sequential_inbox_next_rotation_seconds', 'gauge', 'seconds', 'Time until the next rotation; negative if it is overdue.'),
+        (16, 'sequential_inbox_housekeeping_last_run_timestamp_seconds', 'gauge', 'seconds', 'When the background worker last finished in this database, in Unix time.'),
+        (17, 'sequential_inbox_housekeeping_last_error_timestamp_seconds', 'gauge', 'seconds', 'When the background worker last failed in this database, in Unix time.'),
+        (18, 'sequential_inbox_housekeeping_failures', 'gauge', '', 'Failures of the background worker in a row.'),
+        (19, 'sequential_inbox_claim_answers_total', 'counter', '', 'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
+        (20, 'sequential_inbox_waits_total', 'counter', '', 'Messages that had to wait for another transaction.'),
+        (21, 'sequential_inbox_wait_seconds_total', 'counter', 'seconds', 'How long messages waited for another transaction.'),
+        (22, 'sequential_inbox_received_total', 'counter', '', 'Decisions of inbox_receive.'),
+        (23, 'sequential_inbox_released_total', 'counter', '', 'Messages that inbox_next returned.'),
+        (24, 'sequential_inbox_retried_total', 'counter', '', 'Messages that inbox_next returned after a failure.'),
+        (25, 'sequential_inbox_failures_total', 'counter', '', 'Recorded failures.')
+    ),
+    status AS MATERIALIZED (SELECT * FROM @extschema@.inbox_settings),
+    unfinished AS MATERIALIZED (
+        SELECT m.message_type, m.state, count(*) AS messages,
+               min(m.state_changed_at) AS since
+        FROM @extschema@.sequenced_message m
+        WHERE m.state IN ('WAITING', 'READY')
+        GROUP BY m.message_type, m.state
+    ),
+    counters AS MATERIALIZED (
+        SELECT c.*, CASE WHEN c.name IS NULL THEN '{}'
+                         WHEN c.kind = 'consumer'
+                         THEN jsonb_build_object('consumer', c.name)
+                         ELSE jsonb_build_object('message_type', c.name) END AS labels
+        FROM @extschema@.inbox_stat_counters(missing_ok => true) c
+    ),
+    -- Sizes are volatile. In `sample`, they would force Postgres to compute all metrics, even if an exporter wants one.
+    claim_tables (metric, labels, value) AS MATERIALIZED (
+        SELECT x.metric, jsonb_build_object('table', c.relname), x.value::double precision
+        FROM (VALUES ('@extschema@.inbox_claim_0'::regclass),
+                     ('@extschema@.inbox_claim_1'::regclass),
+                     ('@extschema@.inbox_claim_2'::regclass),
+                     ('@extschema@.sequential_inbox_idempotence'::regclass)) r (oid)
+        JOIN pg_class c ON c.oid = r.oid
+        CROSS JOIN LATERAL (VALUES
+            -- A crash resets the number of live rows. Then the size and the rows of each page say more.
+            ('sequential_inbox_claim_table_rows', greatest(pg_stat_get_live_tuples(c.oid),
+                round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting('block_size')::integer))),
+            ('sequential_inbox_claim_table_bytes', pg_total_relation_size(c.oid))) x (metric, value)
+        UNION ALL
+        SELECT x.metric, '{"table": "packed"}', x.value
+        FROM (
+            SELECT sum(r.claims) AS claims, sum(pg_total_relation_size('@extschema@.inbox_packed_' || r.id)) AS bytes
+            FROM @extschema@.inbox_claim_run r) r
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_claim_table_rows', r.claims), ('sequential_inbox_claim_table_bytes', r.bytes)) x (metric, value)
+        WHERE r.claims > 0
+    ),
+    sample (name, labels, value) AS (
+        SELECT 'sequential_inbox_info',
+               jsonb_build_object('extension', e.extversion,
+                   'library', current_setting('sequential_inbox.version', true)),
+               1
+        FROM status s JOIN pg_extension e ON e.extname = 'sequential_inbox'
+        UNION ALL
+        SELECT 'sequential_inbox_library_preloaded', '{}', CASE WHEN s.preloaded THEN 1 ELSE 0 END FROM status s
+        UNION ALL
+        SELECT 'sequential_inbox_messages',
+               jsonb_build_object('sequence', t.sequence_name, 'message_type', t.message_type,
+                   'state', lower(x.state)),
+               COALESCE(u.messages, 0)
+        FROM @extschema@.sequence_message_type t
+        CROSS JOIN (VALUES ('WAITING'), ('READY')) x (state)
+        LEFT JOIN unfinished u ON u.message_type = t.message_type
+            AND u.state = x.state
+        UNION ALL
+        SELECT x.metric, jsonb_build_object('sequence', t.sequence_name),
+               COALESCE(EXTRACT(epoch FROM max(
+                   statement_timestamp() - u.since)), 0)
+        FROM @extschema@.sequence_message_type t
+        CROSS JOIN (VALUES ('WAITING', 'sequential_inbox_oldest_waiting_seconds'),
+                           ('READY', 'sequential_inbox_oldest_ready_seconds')) x (state, metric)
+        LEFT JOIN unfinished u ON u.message_type = t.message_type
+            AND u.state = x.state
+        GROUP BY x.metric, t.sequence_name
+        UNION ALL
+        SELECT 'sequential_inbox_dead_letters',
+               CASE m.kind WHEN 'consumer'
+                    THEN jsonb_build_object('consumer', m.name)
+                    ELSE jsonb_build_object('sequence', m.name, 'message_type', m.message_type) END,
+               count(*)
+        FROM @extschema@.inbox_messages m
+        WHERE m.status = 'dead'
+        GROUP BY 2
+        UNION ALL
+        SELECT 'sequential_inbox_scheduled_retries',
+               CASE m.kind WHEN 'consumer'
+                    THEN jsonb_build_object('consumer', m.name)
+                    ELSE jsonb_build_object('sequence', m.name, 'message_type', m.message_type) END,
+               count(*)
+        FROM @extschema@.inbox_messages m
+        WHERE m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL
+        GROUP BY 2
+        UNION ALL
+        SELECT 'sequential_inbox_oldest_overdue_seconds', jsonb_build_object(m.kind, m.name),
+               greatest(EXTRACT(epoch FROM statement_timestamp()
+                   - min(greatest(m.next_attempt_at, m.state_changed_at))), 0)
+        FROM @extschema@.inbox_messages m
+        WHERE m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL
+        GROUP BY 2
+        UNION ALL
+        SELECT 'sequential_inbox_instances_open', jsonb_build_object('sequence', t.name),
+               (SELECT count(*) FROM @extschema@.sequence_instance i
+                WHERE i.name = t.name AND i.state = 'OPEN')
+        FROM @extschema@.sequence_type t
+        UNION ALL
+        SELECT 'sequential_inbox_instances_expiring', jsonb_build_object('sequence', t.name),
+               (SELECT count(*) FROM @extschema@.sequence_instance i
+                WHERE i.name = t.name AND i.state = 'OPEN'
+                  AND i.retain_until < (statement_timestamp()
+                      + (t.retention * 0.25::double precision)))
+        FROM @extschema@.sequence_type t
+        UNION ALL
+        SELECT 'sequential_inbox_instances_expired', jsonb_build_object('sequence', t.name),
+               (SELECT count(*) FROM @extschema@.sequence_instance i
+                WHERE i.name = t.name AND i.state = 'EXPIRED')
+        FROM @extschema@.sequence_type t
+        UNION ALL
+        SELECT r.metric, r.labels, r.value FROM claim_tables r
+        UNION ALL
+        SELECT 'sequential_inbox_rotations_total', '{}', s.rotations FROM status s
+        UNION ALL
+        SELECT 'sequential_inbox_next_rotation_seconds', '{}',
+               COALESCE(EXTRACT(epoch FROM s.next_rotation_at - statement_timestamp()), 0)
+        FROM status s
+        UNION ALL
+        SELECT x.metric, '{}', x.value
+        FROM status w
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_housekeeping_last_run_timestamp_seconds', EXTRACT(epoch FROM w.last_run_at)),
+            ('sequential_inbox_housekeeping_last_error_timestamp_seconds', EXTRACT(epoch FROM w.last_error_at)),
+            ('sequential_inbox_housekeeping_failures', w.failures)) x (metric, value)
+        WHERE x.value IS NOT NULL
+        UNION ALL
+        SELECT x.metric, c.labels || x.label, x.value
+        FROM counters c
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_claim_answers_total', '{"answer": "claimed"}'::jsonb, c.claimed::double precision),
+            ('sequential_inbox_claim_answers_total', '{"answer": "duplicate"}', c.duplicate),
+            ('sequential_inbox_claim_answers_total', '{"answer": "in_flight"}', c.in_flight),
+            ('sequential_inbox_waits_total', '{}', c.waited),
+            ('sequential_inbox_wait_seconds_total', '{}', c.wait_time / 1000),
+            ('sequential_inbox_received_total', '{"decision": "process"}', c.received_process),
+            ('sequential_inbox_received_total', '{"decision": "buffered"}', c.received_buffered),
+            ('sequential_inbox_received_total', '{"decision": "duplicate"}', c.received_duplicate),
+            ('sequential_inbox_received_total', '{"decision": "direct"}', c.received_direct),
+            ('sequential_inbox_received_total', '{"decision": "rejected"}', c.received_rejected),
+            ('sequential_inbox_received_total', '{"decision": "in_flight"}', c.received_in_flight),
+            ('sequential_inbox_released_total', '{}', c.released),
+            ('sequential_inbox_retried_total', '{}', c.retried),
+            ('sequential_inbox_failures_total', '{}', c.failed)) x (metric, label, value)
+        -- A plain consumer receives nothing.
+        WHERE c.kind <> 'consumer'
+           OR x.metric <> 'sequential_inbox_received_total'
+    )
+    -- With the name from `sample`, a query for one metric skips all others.
+    SELECT s.name, m.type, m.unit, m.help, s.labels, s.value::double precision
+    FROM metric m JOIN sample s ON s.name = m.name
+    ORDER BY m.place, s.labels;
+END;
+COMMENT ON FUNCTION @extschema@.inbox_metrics() IS
+    'returns metrics for an exporter, with names and labels that follow the conventions of OpenMetrics';
+-- What programs for older versions still use. CONTRIBUTING.md explains how to retire something.
+
+CREATE OR REPLACE VIEW @extschema@.buffered_message AS
+SELECT m.id AS message_id, m.payload, m.message_key, m.headers, m.created_at AS buffered_at
+FROM @extschema@.sequenced_message m
+WHERE m.state <> 'SKIPPED' AND num_nonnulls(m.payload, m.message_key, m.headers) > 0;
+COMMENT ON VIEW @extschema@.buffered_message IS 'deprecated: use sequenced_message, which has these columns';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_status()
+RETURNS TABLE (preloaded boolean, housekeeping boolean, housekeeping_interval interval, housekeeping_batch_size integer,
+    housekeeping_databases text[], claim_retention interval, dead_letter_retention interval, rotation_lock_timeout interval,
+    notify boolean, next_rotation_at timestamptz)
+LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
+    SELECT s.preloaded, s.housekeeping, s.housekeeping_interval, s.housekeeping_batch_size, s.housekeeping_databases,
+        s.claim_retention, s.dead_letter_retention, s.rotation_lock_timeout, s.notify, s.next_rotation_at
+    FROM @extschema@.inbox_settings s $$;
+COMMENT ON FUNCTION @extschema@.inbox_status IS 'deprecated: use the view inbox_settings';
+-- Access. The functions run with the privileges of their caller, and PUBLIC has none.
+
+-- Returns what an access consists of, as GRANT and REVOKE expect it. There are no backslashes, because their meaning depends on
+-- standard_conforming_strings.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text) RETURNS SETOF text
+LANGUAGE plpgsql AS $$
+DECLARE
+    functions text[];
+BEGIN
+    IF access = 'monitor' THEN
+        functions := '{inbox_lookup, inbox_check, inbox_metrics, inbox_stat_counters, inbox_status}';
+        -- Everything but payloads, keys and headers.
+        RETURN QUERY VALUES
+            ('SELECT ON @extschema@.inbox_claims, @extschema@.inbox_dead_letters, @extschema@.inbox_sequences,
+                @extschema@.inbox_messages, @extschema@.inbox_setting, @extschema@._inbox_plain_claim, @extschema@.sequence_type,
+                @extschema@.sequence_message_type, @extschema@.sequence_instance,
+                @extschema@.sequential_inbox_idempotence, @extschema@.inbox_claim_ring,
+                @extschema@.inbox_claim_0, @extschema@.inbox_claim_1, @extschema@.inbox_claim_2,
+                @extschema@.inbox_claim_run, @extschema@.inbox_claim_returned, @extschema@.inbox_claim_kept'),
+            ('SELECT (id, message_type, idempotence_id, sequence_instance_id, position, state, rejected, attempts,
+                last_error, errors, next_attempt_at, created_at, state_changed_at) ON @extschema@.sequenced_message');
+    ELSIF access = 'consumer' THEN
+        functions := '{inbox_lookup, inbox_claim, inbox_try_claim, inbox_claim_batch, inbox_annotate, inbox_sequence,
+            inbox_receive, inbox_next, inbox_fail, inbox_fail_message}';
+        RETURN QUERY VALUES
+            ('SELECT ON @extschema@.inbox_claims, @extschema@.inbox_setting, @extschema@._inbox_plain_claim,
+                @extschema@.inbox_claim_run, @extschema@.sequence_type, @extschema@.sequence_message_type'),
+            ('UPDATE (declared_at) ON @extschema@.sequence_type'),     -- for FOR SHARE
+            ('SELECT, UPDATE ON @extschema@.inbox_claim_ring'),        -- for LOCK TABLE
+            ('SELECT, INSERT, UPDATE ON @extschema@.sequence_instance'),
+            ('SELECT, INSERT, UPDATE, DELETE ON @extschema@.sequential_inbox_idempotence, @extschema@.sequenced_message,
+                @extschema@.inbox_claim_0, @extschema@.inbox_claim_1, @extschema@.inbox_claim_2,
+                @extschema@.inbox_claim_kept, @extschema@.inbox_claim_returned');
+    ELSE
+        functions := '{inbox_declare_sequence, inbox_drop_sequence, inbox_release, inbox_retry, inbox_force, inbox_force_all,
+            inbox_skip, inbox_skip_gap, inbox_close, inbox_housekeeping}';
+        RETURN QUERY
+            SELECT @extschema@._inbox_privileges('monitor')
+            UNION ALL SELECT @extschema@._inbox_privileges('consumer')
+            UNION ALL VALUES
+                ('INSERT, UPDATE, DELETE ON @extschema@.sequence_type, @extschema@.sequence_message_type'),
+                ('DELETE ON @extschema@.sequence_instance'),
+                ('INSERT, DELETE ON @extschema@.inbox_claim_ring'),
+                ('INSERT, UPDATE, DELETE ON @extschema@.inbox_claim_run'),
+                ('TRUNCATE ON @extschema@.inbox_claim_0, @extschema@.inbox_claim_1, @extschema@.inbox_claim_2');
+    END IF;
+    RETURN QUERY
+        SELECT format('SELECT%s ON @extschema@.inbox_packed_%s', CASE access WHEN 'operator' THEN ', INSERT, TRUNCATE' END, i)
+        FROM generate_series(0, 19) AS i;
+
+    -- These exist with the compiled library only.
+    RETURN QUERY SELECT format('SELECT%s ON %s', CASE access WHEN 'operator' THEN ', INSERT, TRUNCATE' END, c.oid::regclass)
+    FROM pg_class c
+    WHERE c.relnamespace = '@extschema@'::regnamespace AND (
+        access = 'consumer' AND c.relname = 'buffered_message'
+        OR access = 'operator' AND c.relname = '_inbox_filter'
+        OR access = 'monitor' AND c.relname IN ('inbox_settings', 'inbox_stat', 'inbox_worker_status'));
+    -- Some internal functions are for declarations, housekeeping and operators only.
+    RETURN QUERY SELECT format('EXECUTE ON FUNCTION %s', p.oid::regprocedure)
+    FROM pg_proc p
+    WHERE p.pronamespace = '@extschema@'::regnamespace AND (p.proname = ANY (functions) OR p.proname ^@ '_inbox_' AND (
+        access = 'operator' OR p.proname !~ '^_inbox_(read_type|predecessors|check_order|refuse_to|require|end_instance|remov|empty|pack|merge|write|free|old_runs|work|note|priv|grant|access)'));
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    role      regrole;
+    privilege text;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('role_name', role_name::text, 63);
+    PERFORM @extschema@._inbox_check_text('access', access, 1000);
+    role := quote_ident(role_name);     -- raises 42704 for an unknown role, and for "public"
+    IF access NOT IN ('consumer', 'operator', 'monitor') THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('access is not valid: "%s"', @extschema@._inbox_shorten(access)),
+            'An access is a set of privileges.', 'Use ''consumer'', ''operator'' or ''monitor''.');
+    END IF;
+
+    -- A role can be a consumer and a monitor. But an operator that becomes one of them must lose the rest.
+    IF access <> 'operator' AND EXISTS (
+        SELECT FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
+        WHERE p.oid = '@extschema@.inbox_skip(bigint)'::regprocedure AND a.grantee = role AND a.grantee <> p.proowner)
+    THEN
+        FOREACH privilege IN ARRAY ARRAY(SELECT @extschema@._inbox_privileges('operator')) LOOP
+            EXECUTE format('REVOKE %s FROM %s', privilege, role);
+        END LOOP;
+    END IF;
+    FOREACH privilege IN ARRAY ARRAY(SELECT @extschema@._inbox_privileges(access)) LOOP
+        EXECUTE format('GRANT %s TO %s', privilege, role);
+    END LOOP;
+    -- Everybody can use the schema public. A grant on it would outlive the inbox and prevent DROP ROLE.
+    IF NOT has_schema_privilege(role_name, '@extschema@'::regnamespace, 'USAGE') THEN
+        EXECUTE format('GRANT USAGE ON SCHEMA %s TO %s', '@extschema@', role);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
+
+-- No function is for PUBLIC, and each one has a comment. Each session plans each statement once, and never plans to read a
+-- whole table: a table that is small now can be large in a minute. The schema may contain other functions. Only
+-- those of this script were created in the same transaction as inbox_grant().
+DO $$
+DECLARE
+    target record;
+BEGIN
+    FOR target IN
+        SELECT p.oid::regprocedure AS name, p.proconfig IS NOT NULL AS is_called_by_users,
+            obj_description(p.oid, 'pg_proc') IS NULL AS is_internal, p.proname ~ 'claim|receive|resolve' AS is_frequent,
+            has_function_privilege('public', p.oid, 'EXECUTE') AS is_new
+        FROM pg_proc p
+        WHERE p.pronamespace = '@extschema@'::regnamespace AND p.proname ~ '^_?inbox_'
+          AND p.xmin = (SELECT o.xmin FROM pg_proc o WHERE o.oid = '@extschema@.inbox_grant(name, text)'::regprocedure)
+    LOOP
+        -- In an upgrade, each change of a function's privileges would also turn those of the roles into initial ones, which
+        -- pg_dump leaves out. So this only changes new functions.
+        IF target.is_new THEN
+            EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', target.name);
+        END IF;
+        IF target.is_called_by_users THEN
+            EXECUTE format('ALTER FUNCTION %s SET plan_cache_mode TO force_generic_plan', target.name);
+            EXECUTE format('ALTER FUNCTION %s SET enable_seqscan TO off', target.name);
+            -- Postgres would compile a statement at each call if it may find many rows. The functions that every message needs do
+            -- without this setting, because it takes time, too. They read few rows.
+            IF NOT target.is_frequent THEN
+                EXECUTE format('ALTER FUNCTION %s SET jit TO off', target.name);
+            END IF;
+        END IF;
+        IF target.is_internal THEN
+            EXECUTE format('COMMENT ON FUNCTION %s IS %L', target.name, 'internal');
+        END IF;
+    END LOOP;
+END $$;
+
+-- Returns which access each role has. Two objects of every version show it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_accesses() RETURNS TABLE (role name, access text)
+LANGUAGE sql STABLE AS $$
+    SELECT r.rolname, v.access
+    FROM (
+        SELECT p.proname AS name, p.proowner AS owner, p.proacl AS privileges
+        FROM pg_proc p WHERE p.pronamespace = '@extschema@'::regnamespace
+        UNION ALL
+        SELECT c.relname, c.relowner, c.relacl
+        FROM pg_class c WHERE c.relnamespace = '@extschema@'::regnamespace) AS o
+    JOIN (VALUES ('consumer', 'inbox_claim'), ('consumer', 'inbox_sequence'), ('monitor', 'inbox_lookup'),
+        ('monitor', 'inbox_dead_letters'), ('operator', 'inbox_retry'), ('operator', 'inbox_housekeeping')) AS v (access, name)
+        ON v.name = o.name
+    CROSS JOIN aclexplode(o.privileges) AS a
+    JOIN pg_roles r ON r.oid = a.grantee
+    WHERE a.grantee <> o.owner
+    GROUP BY r.rolname, v.access
+    HAVING count(DISTINCT o.name) = 2
+    ORDER BY r.rolname, v.access     -- an operator has all three, and the last call counts
+$$;
+REVOKE ALL ON FUNCTION @extschema@._inbox_accesses() FROM PUBLIC;
+COMMENT ON FUNCTION @extschema@._inbox_accesses IS 'internal';
+
+-- In an upgrade, roles need privileges on new objects.
+DO $$
+DECLARE
+    had record;
+BEGIN
+    FOR had IN SELECT * FROM @extschema@._inbox_accesses() LOOP
+        PERFORM @extschema@._inbox_grant_again(had.role, had.access);
+    END LOOP;
+END $$;
