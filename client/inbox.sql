@@ -193,112 +193,6 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
--- Claims of plain consumers are in a ring of three tables. New claims go to the current table, and the other two are
--- sealed. See ring.sql.
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
-    consumer     text COLLATE "C" NOT NULL,
-    message_id   text COLLATE "C" NOT NULL,
-    claimed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
-    attributes   jsonb,
-    processed_at timestamptz,
-    attempts     integer,
-    PRIMARY KEY (consumer, message_id)
-);
-COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers: one of the three tables of the ring';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
-    'when the inbox handed it out or an operator skipped it; NULL: not yet';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers: one of the three tables of the ring';
-COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers: one of the three tables of the ring';
-
--- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it.
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
-    generation       bigint PRIMARY KEY,
-    sealed_at        timestamptz NOT NULL,
-    oldest_sealed_at timestamptz NOT NULL
-);
-INSERT INTO @extschema@.inbox_claim_ring
-SELECT 0, '-infinity', '-infinity' WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_ring);
-COMMENT ON TABLE @extschema@.inbox_claim_ring IS
-    'Which table of the ring takes new claims. The lock of this table is the gate between claims and rotations';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.generation IS
-    'number of rotations; the current table is inbox_claim_<generation % 3>';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.sealed_at IS 'when the previous table was sealed';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.oldest_sealed_at IS 'when the table that is emptied next was sealed';
-ALTER TABLE @extschema@.inbox_claim_ring
-    ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
-    ADD COLUMN IF NOT EXISTS packed_at timestamptz,
-    ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
-    ADD COLUMN IF NOT EXISTS runs bigint[];
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
-    'consumer and message id of the last claim in the table that is emptied next that has been packed';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
-
--- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
-    page   bigint PRIMARY KEY,
-    hashes bytea NOT NULL
-);
-COMMENT ON COLUMN @extschema@.inbox_packed_0.page IS 'the page to which the hashes belong, from 0';
-COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of some hundred claims, 12 bytes each';
-DO $$
-BEGIN
-    -- Citus cannot do this in an upgrade.
-    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes') THEN
-        ALTER TABLE @extschema@.inbox_packed_0 ALTER hashes SET STORAGE PLAIN;
-    END IF;
-    FOR i IN 0 .. 19 LOOP
-        EXECUTE format('CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', i);
-        EXECUTE format('COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
-    END LOOP;
-END $$;
-
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
-    id           integer PRIMARY KEY,
-    state        text NOT NULL,
-    generation   bigint NOT NULL,
-    claimed_from timestamptz NOT NULL,
-    claimed_to   timestamptz NOT NULL,
-    claims       bigint NOT NULL,
-    pages        bigint NOT NULL,
-    changed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
-    sources      integer[],
-    slices       bigint,
-    merged       bigint
-);
-COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS 'the generation of the ring in which the newest of the claims were made';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: in how many steps it is made';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
-
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
-    hash       bytea PRIMARY KEY,
-    generation bigint NOT NULL
-);
-COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
-COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
-COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not count in runs of an older generation of the ring';
-
-CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
-COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
-
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
     id                   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -419,524 +313,268 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RAISE invalid_parameter_value USING MESSAGE = message, DETAIL = detail, HINT = hint;
 END $$;
--- Sequence instances, and the order of their messages.
+-- Lock timeouts.
 
--- Raises 23503, or 22004 for a NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_text('sequence_instance_id', instance::text, 20);
-    RAISE foreign_key_violation USING
-        MESSAGE = format('sequence instance %s does not exist', instance),
-        DETAIL = 'Its retention is over, or there was never one of this id.',
-        HINT = 'Call inbox_sequence() again and use the id that it returns.';
-END $$;
-
--- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
--- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Returns NULL
--- if the instance does not exist.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
+-- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
+-- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_set_lock_timeout(new_value text) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    locked @extschema@.sequence_instance;
+    old_value text := current_setting('lock_timeout');
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state
-    WHERE i.id = instance
-    RETURNING i.* INTO locked;
-    RETURN locked;
+    EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
+    RETURN old_value;
 END $$;
+-- The tables of the claim ring and of packed claims.
 
--- Locks an instance that the caller of a public function has named. It must exist.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_given_instance(instance bigint) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
+-- Claims of plain consumers are in a ring of three tables. New claims go to the current table, and the other two are
+-- sealed. See ring.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
+    consumer     text COLLATE "C" NOT NULL,
+    message_id   text COLLATE "C" NOT NULL,
+    claimed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    attributes   jsonb,
+    processed_at timestamptz,
+    attempts     integer,
+    PRIMARY KEY (consumer, message_id)
+);
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
+    'when the inbox handed it out or an operator skipped it; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers: one of the three tables of the ring';
+
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
+    generation       bigint PRIMARY KEY,
+    sealed_at        timestamptz NOT NULL,
+    oldest_sealed_at timestamptz NOT NULL
+);
+INSERT INTO @extschema@.inbox_claim_ring
+SELECT 0, '-infinity', '-infinity' WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_ring);
+COMMENT ON TABLE @extschema@.inbox_claim_ring IS
+    'Which table of the ring takes new claims. The lock of this table is the gate between claims and rotations';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.generation IS
+    'number of rotations; the current table is inbox_claim_<generation % 3>';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.sealed_at IS 'when the previous table was sealed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.oldest_sealed_at IS 'when the table that is emptied next was sealed';
+ALTER TABLE @extschema@.inbox_claim_ring
+    ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
+    ADD COLUMN IF NOT EXISTS packed_at timestamptz,
+    ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
+    ADD COLUMN IF NOT EXISTS runs bigint[];
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
+    'consumer and message id of the last claim in the table that is emptied next that has been packed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
+
+-- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
+    page   bigint PRIMARY KEY,
+    hashes bytea NOT NULL
+);
+COMMENT ON COLUMN @extschema@.inbox_packed_0.page IS 'the page to which the hashes belong, from 0';
+COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of some hundred claims, 12 bytes each';
+DO $$
 BEGIN
-    IF locked.id IS NULL THEN
-        PERFORM @extschema@._inbox_raise_no_instance(instance);
+    -- Citus cannot do this in an upgrade.
+    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes') THEN
+        ALTER TABLE @extschema@.inbox_packed_0 ALTER hashes SET STORAGE PLAIN;
     END IF;
-    RETURN locked;
-END $$;
-
--- Locks the instance that a stored message belongs to. Returns NULL for a plain consumer's message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance_of(message bigint) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    current  bigint;
-BEGIN
-    PERFORM @extschema@._inbox_check_text('message_id', message::text, 20);
-    LOOP
-        SELECT m.sequence_instance_id INTO current FROM @extschema@.sequenced_message m WHERE m.id = message;
-        EXIT WHEN current IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
-        instance := @extschema@._inbox_lock_instance(current);
+    FOR i IN 0 .. 19 LOOP
+        EXECUTE format('CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', i);
+        EXECUTE format('COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
     END LOOP;
-    RETURN instance;
 END $$;
 
--- Locks the instance of a context, and creates it if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(
-    sequence text, ordering text, context text)
-RETURNS @extschema@.sequence_instance
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
+    id           integer PRIMARY KEY,
+    state        text NOT NULL,
+    generation   bigint NOT NULL,
+    claimed_from timestamptz NOT NULL,
+    claimed_to   timestamptz NOT NULL,
+    claims       bigint NOT NULL,
+    pages        bigint NOT NULL,
+    changed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    sources      integer[],
+    slices       bigint,
+    merged       bigint
+);
+COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS 'the generation of the ring in which the newest of the claims were made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: in how many steps it is made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
+    hash       bytea PRIMARY KEY,
+    generation bigint NOT NULL
+);
+COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not count in runs of an older generation of the ring';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
+COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+-- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
+--
+-- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
+-- change. That has two consequences:
+--
+--   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an older
+--     generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
+--   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
+--
+-- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
+
+-- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
+-- personal data.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
+LANGUAGE sql STABLE
+RETURN substring(sha256(uuid_send(salt) || convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')) FOR 12);
+
+-- Returns the page of a hash. The first 4 bytes count.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE
+RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
+
+-- Returns a page of a run.
+DO $$
+BEGIN
+    EXECUTE format(
+        'CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
+        LANGUAGE plpgsql STABLE AS %L', (
+        SELECT 'BEGIN CASE run ' || string_agg(format(
+            'WHEN %s THEN RETURN (SELECT p.hashes FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place); ', i), '') || 'ELSE RETURN NULL; END CASE; END'
+        FROM generate_series(0, 19) AS i));
+END $$;
+
+-- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has locked the
+-- ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which takes longer than running it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
+RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_column
+BEGIN
+    -- This spares most sessions the planning of the next statement. The index can answer "id >= 0". Otherwise, Postgres would
+    -- expect to read the whole table, and compile the statement.
+    IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        RETURN QUERY
+            SELECT k.key, r.claimed_from, r.claimed_to
+            FROM @extschema@.inbox_claim_run r
+            CROSS JOIN (
+                SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
+                FROM unnest(keys) AS u (key)
+                CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
+                OFFSET 0) AS k     -- so that Postgres computes each hash once
+            WHERE r.id >= 0 AND r.state = 'READY'
+              AND position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0
+              AND NOT EXISTS (
+                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash AND b.generation > r.generation);
+    END IF;
+END $$;
+
+-- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that, because packed claims
+-- have none. So the transaction holds an advisory lock, in shared mode: such transactions do not wait for each other. The first key of the
+-- lock is 1768841080, "inbx" in ASCII. The second one is the first byte of the hash: a transaction can give back more claims than the server
+-- can store locks.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    expiry         timestamptz;
-    first_position bigint := CASE ordering WHEN 'position' THEN 1 END;
-    instance       @extschema@.sequence_instance;
+    hash    bytea;
+    is_free boolean;
+    probe   bytea;
 BEGIN
-    LOOP
-        UPDATE @extschema@.sequence_instance i SET state = i.state
-        WHERE i.name = sequence AND i.context_id = context
-        RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
-        SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
-        FROM @extschema@.sequence_type s WHERE s.name = sequence;
-        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
-        -- because the new index has the key, too.
-        INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-        VALUES (sequence, context, expiry, first_position)
-        ON CONFLICT DO NOTHING
-        RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
-    END LOOP;
-    RETURN instance;
-END $$;
-
-DROP FUNCTION IF EXISTS @extschema@._inbox_lock_context(text, text, interval, text);
-
--- Opens a complete instance again, because one of its messages has to wait. It gets a whole retention for that.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(instance @extschema@.sequence_instance) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expiry timestamptz;
-BEGIN
-    SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
-    FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    UPDATE @extschema@.sequence_instance i
-    SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
-    WHERE i.id = instance.id AND i.state <> 'OPEN';
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    declared @extschema@.sequence_type;
-    instance bigint;
-BEGIN
-    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
-    SELECT i.id INTO instance
-    FROM @extschema@.sequence_instance i
-    WHERE i.name = sequence_name AND i.context_id = context_id;
-    IF FOUND THEN
-        RETURN instance;
-    END IF;
-
-    -- This only locks the table, so that the declaration cannot change after it was read.
-    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;
-    END IF;
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
-    IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
-    END IF;
-    RETURN (@extschema@._inbox_lock_context(sequence_name, declared.ordering, context_id)).id;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
-    'returns the id of the sequence instance of a context, and creates the instance if there is none';
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    RAISE undefined_object USING
-        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
-        HINT = 'Declare its sequence with inbox_declare_sequence().';
-END $$;
-
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
--- little difference, which it would with an array.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
-LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    part jsonb;
-BEGIN
-    IF condition ? 'predecessor' THEN
-        RETURN passed ? (condition ->> 'predecessor');
-    END IF;
-    FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
-        IF @extschema@._inbox_condition_holds(part, passed) = (condition ? 'or') THEN
-            RETURN condition ? 'or';
-        END IF;
-    END LOOP;
-    RETURN condition ? 'and';
-END $$;
-
--- Of the given message types, returns those that do not block their successors in an instance any more.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_passed_types(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    passed text[];
-BEGIN
-    passed := @extschema@._inbox_processed_types(instance, types);
-    IF passed = types OR NOT @extschema@._inbox_stores(instance, 'FAILED') THEN
-        RETURN passed;
-    END IF;
-    -- With on_failure => 'skip', a failure that nothing will retry does not block either.
-    RETURN passed || ARRAY(
-        SELECT m.message_type
-        FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NULL
-          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
-END $$;
-
--- Returns the predecessors that a message type still waits for in an instance, or NULL if its release condition holds.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_types(instance bigint, condition jsonb, predecessors text[])
-RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    passed text[];
-    keys   jsonb;
-BEGIN
-    passed := @extschema@._inbox_passed_types(instance, predecessors);
-    IF passed = predecessors THEN
-        RETURN NULL;
-    ELSIF passed = '{}' THEN
-        RETURN predecessors;
-    END IF;
-    keys := jsonb_object(passed, passed);
-    IF @extschema@._inbox_condition_holds(condition, keys) THEN
-        RETURN NULL;
-    END IF;
-    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT keys ? type);
-END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_condition_holds(jsonb, text[]);
-
--- If processed_ahead contains a position, returns the last one of its run. The list has the first position of each run, and then the
--- last one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_run(processed_ahead bigint[], place bigint) RETURNS bigint
-LANGUAGE plpgsql IMMUTABLE AS $$
-BEGIN
-    RETURN (
-        SELECT max(r.last)
-        FROM generate_subscripts(processed_ahead, 1) AS n
-        CROSS JOIN LATERAL (SELECT greatest(processed_ahead[n], -processed_ahead[n + 1]) AS last) AS r
-        WHERE place BETWEEN processed_ahead[n] AND r.last);
-END $$;
-
--- Position ordering: returns why a message cannot have its position, or NULL if it can.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(instance @extschema@.sequence_instance, type text, key text, place bigint)
-RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz := clock_timestamp();
-    holder @extschema@.sequenced_message;
-BEGIN
-    IF EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = instance.name AND s.recording_until > now) THEN
-        RETURN NULL;
-    END IF;
-
-    SELECT m.* INTO holder
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
-      AND m.position = place AND NOT m.rejected     -- with all states, the index finds the position
-    ORDER BY m.message_type = type AND m.idempotence_id = key DESC
-    LIMIT 1;
-    IF holder.message_type = type AND holder.idempotence_id = key THEN
-        RETURN NULL;
-    ELSIF holder.id IS NOT NULL OR @extschema@._inbox_end_of_run(instance.processed_ahead, place) IS NOT NULL THEN
-        RETURN format('position %s is taken by another message', place);
-    ELSIF place < instance.next_position THEN
-        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
-    END IF;
-    RETURN NULL;
-END $$;
-
--- Arrival ordering: returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
--- do not. There is one query for each state, because then each one reads a single entry of the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(instance bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    failed bigint;
-BEGIN
-    SELECT min(m.position) INTO failed
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED';
-    IF failed IS NOT NULL AND EXISTS (
-        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-        WHERE i.id = instance AND s.on_failure = 'skip')
-    THEN
-        SELECT min(m.position) INTO failed
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL;
-    END IF;
-    RETURN least(failed,
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
-END $$;
-
--- Arrival ordering: locks the instance of a message that has failed, before the caller claims the message. If it is sent again with
--- another context, this locks the instances of both, always in the same order.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(type text, key text, instance bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    old bigint;
-BEGIN
-    SELECT m.sequence_instance_id INTO old
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
-    IF FOUND THEN
-        PERFORM @extschema@._inbox_lock_instance(least(old, instance)), @extschema@._inbox_lock_instance(old);
-    END IF;
-END $$;
-
--- Arrival ordering: locks the instance of a context, if messages may be in line.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(sequence text, context text) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state
-    WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN'
-    RETURNING i.* INTO instance;
-    RETURN instance;
-END $$;
-
--- Arrival ordering: returns the place behind all messages in line.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN 1 + greatest(0,
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
-END $$;
-
--- Arrival ordering: whether messages of this context may be in line. Only then is its instance open.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(next_position bigint, retain_until timestamptz) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN next_position IS NULL AND retain_until = 'infinity';
-
--- Arrival ordering: marks the first message in line as READY, if it waits. If the line is empty, later messages need not wait any
--- more: the instance ends, and housekeeping deletes it. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_move_line(instance bigint) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now   timestamptz := clock_timestamp();
-    first bigint := @extschema@._inbox_first_in_line(instance);
-    ready bigint[];
-BEGIN
-    IF first IS NULL THEN
-        -- Somebody may have asked for its id just now.
-        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = now + interval '1 hour'
-        WHERE i.id = instance;
-    ELSE
-        ready := ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
-        PERFORM @extschema@._inbox_mark_ready(instance, ready);
-    END IF;
-    RETURN @extschema@._inbox_stores(instance, 'READY');
-END $$;
-
--- Decides what happens to a message that is received, or retried after a failure: process, buffered or rejected.
--- The last three arguments are its declaration. The caller has read them under a lock of the table sequence_instance, so
--- they cannot change until the transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
-    instance @extschema@.sequence_instance, type text, key text, place bigint,
-    condition jsonb, predecessors text[], recording_until timestamptz, OUT decision text, OUT reason text)
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = instance.name FOR SHARE;
-    END IF;
-    IF recording_until > clock_timestamp() THEN
-        reason := NULL;
-    ELSIF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
-        IF @extschema@._inbox_first_in_line(instance.id) < place THEN
-            reason := 'waits for an earlier message of its context';
-        END IF;
-    ELSIF instance.next_position IS NULL THEN
-        reason := 'waits for '
-            || array_to_string(@extschema@._inbox_missing_types(instance.id, condition, predecessors), ', ');
-    ELSE
-        reason := @extschema@._inbox_position_conflict(instance, type, key, place);
-        IF reason IS NOT NULL THEN
-            decision := 'rejected';
-            RETURN;
-        ELSIF place > instance.next_position THEN
-            reason := format('waits for position %s', instance.next_position);
-        END IF;
-    END IF;
-
-    IF reason IS NULL THEN
-        decision := 'process';
-    ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
-        decision := 'rejected';
-        reason := format('the sequence instance has already ended, and the message %s', reason);
-    ELSE
-        decision := 'buffered';
-    END IF;
-END $$;
-
--- Position ordering: moves next_position past the position that was just processed, and past all finished positions
--- that follow it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(instance @extschema@.sequence_instance, processed bigint)
-RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    now      timestamptz := clock_timestamp();
-    declared @extschema@.sequence_type;
-    next     bigint := instance.next_position;
-    ahead    bigint[] := instance.processed_ahead;
-    last     bigint;
-BEGIN
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    IF declared.recording_until > now THEN
-        -- While a sequence is only recorded, its positions may start anywhere, and no message waits.
-        SELECT greatest(next, processed, max(m.position)) INTO next
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
-    END IF;
-
-    IF 1 - processed = ANY (ahead) THEN
-        ahead := array_replace(ahead, 1 - processed, -processed);     -- the run before it gets longer
-    ELSIF processed >= next THEN
-        ahead := ahead || ARRAY[processed, -processed];
-    END IF;
-    LOOP
-        last := @extschema@._inbox_end_of_run(ahead, next);
-        IF last IS NOT NULL THEN
-            next := last;
-        ELSE
-            EXIT WHEN NOT EXISTS (
-                SELECT FROM @extschema@.sequenced_message m
-                WHERE m.sequence_instance_id = instance.id AND m.state = 'SKIPPED' AND m.position = next)
-                AND (declared.on_failure = 'block' OR NOT EXISTS (
-                    SELECT FROM @extschema@.sequenced_message m
-                    WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.position = next
-                      AND m.next_attempt_at IS NULL AND NOT m.rejected));
-        END IF;
-        EXIT WHEN next = 9223372036854775807;
-        next := next + 1;
-    END LOOP;
-
-    ahead := ARRAY(SELECT place FROM unnest(ahead) AS place WHERE abs(place) > next);
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = ahead
-    WHERE i.id = instance.id
-    RETURNING i.* INTO instance;
-    RETURN instance;
-END $$;
-
--- Marks messages of an instance as READY, so that inbox_next() hands them out. Returns whether there are any. They have been due
--- for a century, so that a clock that is set back does not hide them. The first one still comes first.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instance bigint, messages bigint[]) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now timestamptz := clock_timestamp();
-    due timestamptz := now - interval '100 years';
-BEGIN
-    UPDATE @extschema@.sequenced_message m SET state = 'READY', rejected = false, next_attempt_at = due, state_changed_at = now
-    WHERE m.id = ANY (messages);
-    IF NOT FOUND THEN
+    IF NOT EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key])) THEN
         RETURN false;
-    ELSIF @extschema@._inbox_read_setting('notify')::boolean THEN
-        PERFORM pg_notify('sequential_inbox', instance::text);
     END IF;
+    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- This raises 40001 if the claim was given back after the snapshot of this transaction.
+        INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
+        RETURNING b.hash INTO probe;
+        DELETE FROM @extschema@.inbox_claim_returned b WHERE b.hash = probe;
+        RETURN true;
+    END IF;
+    -- The end of this block releases the lock, however it ends. pg_advisory_unlock() would not run after a timeout.
+    BEGIN
+        is_free := pg_try_advisory_xact_lock(1768841080, get_byte(hash, 0));
+        IF NOT is_free THEN
+            PERFORM pg_advisory_xact_lock(1768841080, get_byte(hash, 0));
+        END IF;
+        RAISE SQLSTATE 'INBOX';
+    EXCEPTION
+        WHEN SQLSTATE 'INBOX' THEN NULL;
+    END;
+    RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
+END $$;
+
+-- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change the same claim,
+-- or to give it back, waits until this transaction ends.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    claim @extschema@.inbox_claim_kept;
+BEGIN
+    INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key FOR UPDATE;
+        RETURN FOUND;
+    END IF;
+    EXECUTE format(
+        'SELECT c.claimed_at, c.attributes, c.processed_at, c.attempts
+         FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
+    INTO claim.claimed_at, claim.attributes, claim.processed_at, claim.attempts USING type, key;
+    IF claim.claimed_at IS NULL THEN
+        SELECT p.claimed_from INTO claim.claimed_at FROM @extschema@._inbox_find_packed(type, ARRAY[key]) AS p;
+    END IF;
+    IF claim.claimed_at IS NULL THEN
+        DELETE FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key;
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.inbox_claim_kept c SET
+        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at, attempts = claim.attempts
+    WHERE c.consumer = type AND c.message_id = key;
     RETURN true;
 END $$;
 
--- Marks the waiting messages of an instance as READY if their turn has come. Returns whether there are any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_waiting(instance @extschema@.sequence_instance) RETURNS boolean
+-- Notes that an old claim was given back in this generation of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    waiting record;
-    ready   bigint[] := '{}';
+    hash bytea := (
+        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
 BEGIN
-    IF instance.next_position IS NOT NULL THEN
-        ready := ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
-    ELSE
-        FOR waiting IN
-            SELECT array_agg(m.id) AS messages, t.release_condition, t.predecessors, s.recording_until > now AS is_recording
-            FROM @extschema@.sequenced_message m
-            JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-            JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING'
-            GROUP BY t.message_type, s.name
-        LOOP
-            IF waiting.is_recording
-                OR @extschema@._inbox_missing_types(instance.id, waiting.release_condition, waiting.predecessors) IS NULL
-            THEN
-                ready := ready || waiting.messages;
-            END IF;
-        END LOOP;
-    END IF;
-    RETURN ready <> '{}' AND @extschema@._inbox_mark_ready(instance.id, ready);
+    PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
+    INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
+    ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
 END $$;
 
--- An instance is complete when no message is left to process and all its required types have passed. With position
--- ordering, a final type must have passed instead.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(instance @extschema@.sequence_instance) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    retries bigint;
-    types   text[];
-    passed  text[];
+-- Returns what inbox_claim_ring stores about the runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 BEGIN
-    IF NOT @extschema@._inbox_stores(instance.id) THEN
-        NULL;     -- the usual case
-    ELSIF @extschema@._inbox_stores(instance.id, 'WAITING') OR @extschema@._inbox_stores(instance.id, 'READY') THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-        -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-        SELECT count(m.next_attempt_at) INTO retries
-        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED';
-        IF retries > 0 THEN
-            RETURN false;
-        END IF;
-    END IF;
-
-    SELECT s.required_types INTO types
-    FROM @extschema@.sequence_type s
-    WHERE s.name = instance.name AND s.messages <> '[]';
-    passed := @extschema@._inbox_passed_types(instance.id, types);
-    RETURN CASE WHEN instance.next_position IS NULL THEN passed @> types ELSE passed <> '{}' END;
-END $$;
-
--- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
--- closes the instance if it is complete. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
-    instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz;
-    expiry timestamptz;
-BEGIN
-    IF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
-        RETURN @extschema@._inbox_move_line(instance.id);
-    ELSIF instance.next_position IS NOT NULL THEN
-        instance := @extschema@._inbox_advance(instance, processed);
-    END IF;
-    IF @extschema@._inbox_stores(instance.id, 'WAITING') AND @extschema@._inbox_release_waiting(instance)
-        OR @extschema@._inbox_stores(instance.id, 'READY')
-    THEN
-        RETURN true;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_may_be_complete(instance.id, instance.name)
-        AND @extschema@._inbox_is_complete(instance)
-    THEN
-        -- Its claims are kept for a retention from now on.
-        now := clock_timestamp();
-        SELECT now + s.retention INTO expiry FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
-        WHERE i.id = instance.id;
-    END IF;
-    RETURN false;
+    RETURN (
+        SELECT array_agg(n.number ORDER BY r.id, n.place)
+        FROM @extschema@.inbox_claim_run r
+        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
+        WHERE r.state = 'READY');
 END $$;
 -- Claims of plain consumers, in a ring of three tables.
 --
@@ -1145,138 +783,335 @@ UNION ALL
 SELECT *, 3 FROM @extschema@.inbox_claim_kept;
 COMMENT ON VIEW @extschema@._inbox_plain_claim IS
     'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
--- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
---
--- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
--- change. That has two consequences:
---
---   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an older
---     generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
---   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
---
--- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
 
--- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
--- personal data.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
-LANGUAGE sql STABLE
-RETURN substring(sha256(uuid_send(salt) || convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')) FOR 12);
-
--- Returns the page of a hash. The first 4 bytes count.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
-LANGUAGE sql IMMUTABLE
-RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
-
--- Returns a page of a run.
-DO $$
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
 BEGIN
-    EXECUTE format(
-        'CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
-        LANGUAGE plpgsql STABLE AS %L', (
-        SELECT 'BEGIN CASE run ' || string_agg(format(
-            'WHEN %s THEN RETURN (SELECT p.hashes FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place); ', i), '') || 'ELSE RETURN NULL; END CASE; END'
-        FROM generate_series(0, 19) AS i));
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    RETURN ring;
+END $$;
+-- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
+-- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+
+-- Whether new claims fill the current table. Then older ones are packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
+BEGIN
+    RETURN pg_relation_size(current) > 0
+        AND pg_total_relation_size(current) >= pg_size_bytes(@extschema@._inbox_read_setting('claim_table_size'));
 END $$;
 
--- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has locked the
--- ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which takes longer than running it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
-RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
-LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
-#variable_conflict use_column
-BEGIN
-    -- This spares most sessions the planning of the next statement. The index can answer "id >= 0". Otherwise, Postgres would
-    -- expect to read the whole table, and compile the statement.
-    IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
-        RETURN QUERY
-            SELECT k.key, r.claimed_from, r.claimed_to
-            FROM @extschema@.inbox_claim_run r
-            CROSS JOIN (
-                SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
-                FROM unnest(keys) AS u (key)
-                CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
-                OFFSET 0) AS k     -- so that Postgres computes each hash once
-            WHERE r.id >= 0 AND r.state = 'READY'
-              AND position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0
-              AND NOT EXISTS (
-                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash AND b.generation > r.generation);
-    END IF;
-END $$;
-
--- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that, because packed claims
--- have none. So the transaction holds an advisory lock, in shared mode: such transactions do not wait for each other. The first key of the
--- lock is 1768841080, "inbx" in ASCII. The second one is the first byte of the hash: a transaction can give back more claims than the server
--- can store locks.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
+-- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
+-- then it always fits into a block and leaves no room for another one, and the compiled code finds it without the index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    hash    bytea;
-    is_free boolean;
-    probe   bytea;
+    written bigint;
 BEGIN
-    IF NOT EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key])) THEN
-        RETURN false;
-    END IF;
-    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- This raises 40001 if the claim was given back after the snapshot of this transaction.
-        INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
-        RETURNING b.hash INTO probe;
-        DELETE FROM @extschema@.inbox_claim_returned b WHERE b.hash = probe;
-        RETURN true;
-    END IF;
-    -- The end of this block releases the lock, however it ends. pg_advisory_unlock() would not run after a timeout.
-    BEGIN
-        is_free := pg_try_advisory_xact_lock(1768841080, get_byte(hash, 0));
-        IF NOT is_free THEN
-            PERFORM pg_advisory_xact_lock(1768841080, get_byte(hash, 0));
-        END IF;
-        RAISE SQLSTATE 'INBOX';
-    EXCEPTION
-        WHEN SQLSTATE 'INBOX' THEN NULL;
-    END;
-    RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
+    EXECUTE format($query$
+        WITH written AS (
+            INSERT INTO @extschema@.inbox_packed_%s AS p (page, hashes)
+            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '') FROM unnest($2) AS u (hash) GROUP BY 1
+            RETURNING length(p.hashes) / 12 AS hashes)
+        SELECT coalesce(sum(w.hashes), 0) FROM written w $query$, run) INTO written USING pages, hashes;
+    RETURN written;
 END $$;
 
--- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change the same claim,
--- or to give it back, waits until this transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
+-- Returns a table for a new run. One must be left for merging.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_free_run(to_merge boolean) RETURNS integer
+LANGUAGE sql AS $$
+    SELECT min(i) FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r)
+    HAVING to_merge OR count(*) > 1 $$;
+
+-- Packs the next claims of the table that is emptied next.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    claim @extschema@.inbox_claim_kept;
+    run         integer := @extschema@._inbox_free_run(false);
+    oldest      text := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+    first       text[] := coalesce(ring.packed_to, '{"",""}');
+    last        text[];
+    claims      text;
+    hashes      bytea[];
+    pages       bigint;
+    packed_from timestamptz;
+    packed_to   timestamptz;
 BEGIN
-    INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
-    IF NOT FOUND THEN
-        PERFORM FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key FOR UPDATE;
-        RETURN FOUND;
-    END IF;
-    EXECUTE format(
-        'SELECT c.claimed_at, c.attributes, c.processed_at, c.attempts
-         FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
-    INTO claim.claimed_at, claim.attributes, claim.processed_at, claim.attempts USING type, key;
-    IF claim.claimed_at IS NULL THEN
-        SELECT p.claimed_from INTO claim.claimed_at FROM @extschema@._inbox_find_packed(type, ARRAY[key]) AS p;
-    END IF;
-    IF claim.claimed_at IS NULL THEN
-        DELETE FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key;
+    -- If the table was never sealed, its claims come from a dump that is being restored, or it is empty. _inbox_empty_tables() finds out.
+    IF run IS NULL OR ring.packed_at IS NOT NULL OR ring.oldest_sealed_at = '-infinity' OR NOT @extschema@._inbox_is_full(ring) OR EXISTS (
+        -- A subscriber of an older publication would lose the claims.
+        SELECT FROM pg_publication_rel p
+        WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
+            SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass))
+    THEN
         RETURN false;
     END IF;
-    UPDATE @extschema@.inbox_claim_kept c SET
-        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at, attempts = claim.attempts
-    WHERE c.consumer = type AND c.message_id = key;
+
+    EXECUTE format(
+        'SELECT ARRAY[c.consumer, c.message_id] FROM %s c WHERE (c.consumer, c.message_id) > ($1, $2)
+         ORDER BY c.consumer, c.message_id OFFSET $3 - 1 LIMIT 1', oldest) INTO last USING first[1], first[2], at_most;
+    claims := format('FROM %s c WHERE (c.consumer, c.message_id) > (%L, %L)', oldest, first[1], first[2]);
+    IF last IS NOT NULL THEN
+        claims := claims || format(' AND (c.consumer, c.message_id) <= (%L, %L)', last[1], last[2]);
+    END IF;
+    -- The lock makes sure that the claim is not being given back.
+    EXECUTE format(
+        'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
+         SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
+         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE ON CONFLICT DO NOTHING', claims);
+    EXECUTE format('SELECT min(c.claimed_at), max(c.claimed_at), array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
+    INTO packed_from, packed_to, hashes USING ring.salt;
+    IF hashes IS NOT NULL THEN
+        pages := cardinality(hashes) / 500 + 1;
+        INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages)
+        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to, @extschema@._inbox_write_pages(run, pages, hashes), pages);
+    END IF;
+    UPDATE @extschema@.inbox_claim_ring r SET
+        packed_to = last, packed_at = CASE WHEN last IS NULL THEN clock_timestamp() END
+    WHERE r.generation = ring.generation;
     RETURN true;
 END $$;
 
--- Notes that an old claim was given back in this generation of the ring.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
+-- Merges runs, some pages at a time. A run is merged with all newer ones when these have as many claims together. So a
+-- billion claims are in about ten runs, and each claim is written six times. A run that covers a longer time would keep expired claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    hash bytea := (
-        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+    free    integer := @extschema@._inbox_free_run(true);
+    quarter interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
+    merging @extschema@.inbox_claim_run;
+    source  @extschema@.inbox_claim_run;
+    first   bigint;
+    last    bigint;
+    part    bytea[];
+    hashes  bytea[] := '{}';
+    written bigint;
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
-    INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
-    ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
+    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
+    IF NOT FOUND THEN
+        WITH newer AS (
+            SELECT r.*, row_number() OVER w AS runs, sum(r.claims) OVER w AS total,
+                min(r.claimed_from) OVER w AS first, max(r.claimed_to) OVER w AS last, max(r.claimed_to - r.claimed_from) OVER w AS longest
+            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY'
+            WINDOW w AS (ORDER BY r.generation DESC, r.claimed_to DESC, r.id))
+        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
+        SELECT free, 'MERGING', max(n.generation), min(n.claimed_from), max(n.claimed_to), 0,
+            sum(n.claims)::bigint / 500 + 1, array_agg(n.id), sum(n.claims)::bigint / at_most + 1, 0
+        FROM newer n
+        WHERE n.runs <= (
+            SELECT max(o.runs) FROM newer o
+            WHERE o.runs >= 3 AND 2 * o.claims <= o.total AND o.last - o.first <= greatest(quarter, o.longest))
+        HAVING count(*) > 0 AND free IS NOT NULL
+        RETURNING r.* INTO merging;
+    END IF;
+    IF merging.id IS NULL THEN
+        RETURN false;
+    END IF;
+
+    first := merging.merged * merging.pages / merging.slices;
+    last := (merging.merged + 1) * merging.pages / merging.slices - 1;
+    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
+        EXECUTE format($query$
+            SELECT array_agg(h.hash)
+            FROM @extschema@.inbox_packed_%s p
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            WHERE p.page BETWEEN $1 * $4 / $3 AND ($2 + 1) * $4 / $3 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $1 AND $2
+              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $5)
+            $query$, source.id) INTO part USING first, last, merging.pages, source.pages, source.generation;
+        hashes := hashes || part;
+    END LOOP;
+
+    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, merged = r.merged + 1 WHERE r.id = merging.id;
+    IF merging.merged + 1 = merging.slices THEN
+        UPDATE @extschema@.inbox_claim_run r SET
+            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
+        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    old_timeout text;
+    has_worked  boolean := false;
+BEGIN
+    IF NOT @extschema@._inbox_is_full(ring) AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
+        RETURN false;
+    END IF;
+    old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
+    -- Keeps rotations away, and a second step at the same time.
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation FOR NO KEY UPDATE;
+    IF FOUND THEN
+        BEGIN
+            has_worked := @extschema@._inbox_pack_claims(ring, at_most);
+        EXCEPTION
+            WHEN lock_not_available THEN     -- somebody is changing an old claim, so the ring cannot rotate anyway
+                has_worked := false;
+        END;
+        has_worked := has_worked OR @extschema@._inbox_merge_runs(at_most);
+        -- Do not wait until the old tables are emptied: a dump can miss their rows, but have the list from before.
+        UPDATE @extschema@.inbox_claim_ring r SET runs = @extschema@._inbox_ready_runs()
+        WHERE r.generation = ring.generation AND r.runs IS DISTINCT FROM @extschema@._inbox_ready_runs();
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN has_worked;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+-- Rotates the ring, and empties the tables of expired claims.
+
+-- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
+-- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
+-- is enough that the claims of the other one are packed. The minute is for pg_dump, which locks tables after its snapshot.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    retention interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN least(
+        greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),
+        CASE
+            WHEN NOT @extschema@._inbox_is_full(ring) THEN NULL
+            WHEN ring.oldest_sealed_at = '-infinity' THEN '-infinity'
+            ELSE ring.packed_at + interval '1 minute'
+        END);
+END $$;
+
+-- Returns the runs whose tables can be emptied: expired ones, and those that were merged before the snapshot of any dump. What is in
+-- inbox_claim_kept is deleted before its claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs() RETURNS SETOF @extschema@.inbox_claim_run
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    retention interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN QUERY SELECT r.* FROM @extschema@.inbox_claim_run r
+    WHERE r.state = 'REPLACED' AND r.changed_at < now - interval '1 minute'
+       OR r.state = 'READY' AND r.claimed_to < now - retention
+          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= r.claimed_to)
+          AND NOT EXISTS (     -- a new run could take its table
+              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+END $$;
+
+-- If it is time, empties the oldest table of the ring and makes it the current one. Also empties the tables of old runs. Gives up if
+-- another transaction is in the way. If this has locked the ring, new claims wait until this transaction ends.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(OUT rotated boolean, OUT has_locked boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    old_timeout text;
+    now         timestamptz;
+    due         timestamptz;
+    next        text;
+    has_rows    boolean := false;
+    run         @extschema@.inbox_claim_run;
+BEGIN
+    rotated := false;
+    has_locked := false;
+    -- A transaction does not wait for its own lock, so it must not rotate after it has written a claim.
+    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring) AND NOT EXISTS (SELECT FROM @extschema@._inbox_old_runs()) OR EXISTS (
+        SELECT FROM pg_locks l
+        WHERE l.pid = pg_backend_pid() AND l.relation = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row')
+    THEN
+        RETURN;
+    END IF;
+
+    -- An error in this block releases its locks immediately.
+    BEGIN
+        old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
+        LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
+        now := clock_timestamp();     -- all claims were committed before this
+        ring := @extschema@._inbox_read_ring();
+        IF ring IS NULL THEN     -- only the schema of inbox.sql was restored
+            INSERT INTO @extschema@.inbox_claim_ring AS r VALUES (0, '-infinity', '-infinity') RETURNING r.* INTO ring;
+        END IF;
+
+        FOR run IN SELECT * FROM @extschema@._inbox_old_runs() LOOP
+            EXECUTE format('LOCK TABLE @extschema@.inbox_packed_%s IN ACCESS EXCLUSIVE MODE NOWAIT', run.id);
+            EXECUTE format('TRUNCATE @extschema@.inbox_packed_%s', run.id);
+            DELETE FROM @extschema@.inbox_claim_run r WHERE r.id = run.id;
+        END LOOP;
+
+        -- Another transaction may have just rotated the ring. Citus cannot compute this time in a condition with a table.
+        due := @extschema@._inbox_next_rotation(ring);
+        IF now >= due AND (ring.packed_at IS NOT NULL OR NOT EXISTS (
+            SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= ring.oldest_sealed_at))
+        THEN
+            -- Do not wait for this lock. New claims are already waiting at the gate, and a parallel pg_dump fails if another
+            -- session waits for an exclusive lock on a table that it is dumping.
+            next := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', next);
+            IF ring.oldest_sealed_at = '-infinity' THEN
+                EXECUTE format('SELECT EXISTS (SELECT FROM %s)', next) INTO has_rows;
+            END IF;
+            IF has_rows THEN
+                -- A dump is being restored, and the ring's row is still missing. The age of these claims is unknown.
+                ring.oldest_sealed_at := now;
+            ELSE
+                EXECUTE format('TRUNCATE %s', next);
+                DELETE FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
+                    SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
+                rotated := true;
+            END IF;
+        END IF;
+
+        -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
+        DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation;
+        IF rotated THEN
+            ring.generation := ring.generation + 1;
+            ring.oldest_sealed_at := ring.sealed_at;
+            ring.sealed_at := now;
+            ring.packed_to := NULL;
+            ring.packed_at := NULL;
+        END IF;
+        ring.runs := @extschema@._inbox_ready_runs();
+        INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
+        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+        has_locked := true;
+    EXCEPTION
+        WHEN lock_not_available THEN
+            rotated := false;
+        WHEN internal_error THEN
+            -- This is how Citus reports a lock timeout on another node.
+            IF NOT SQLERRM ^@ 'failure on connection' THEN
+                RAISE;
+            END IF;
+            rotated := false;
+    END;
+END $$;
+DROP FUNCTION IF EXISTS @extschema@._inbox_rotate();
+
+-- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    removed        bigint;
+BEGIN
+    DELETE FROM @extschema@.inbox_claim_returned b
+    WHERE b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    WITH expired AS (
+        DELETE FROM @extschema@.inbox_claim_kept c
+        WHERE c.ctid = ANY (ARRAY(
+            SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
+            ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED))
+        RETURNING c.consumer, c.message_id),
+    skipped AS (
+        DELETE FROM @extschema@.sequenced_message m USING expired e
+        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED')
+    SELECT count(*) INTO removed FROM expired;
+    RETURN removed;
 END $$;
 -- Claims of both kinds. For a plain consumer, "type" is its name and the instance is NULL.
 
@@ -1417,6 +1252,625 @@ BEGIN
         DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
     END IF;
 END $$;
+-- Sequence instances: finding, locking and ending them.
+
+-- Raises 23503, or 22004 for a NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_instance_id', instance::text, 20);
+    RAISE foreign_key_violation USING
+        MESSAGE = format('sequence instance %s does not exist', instance),
+        DETAIL = 'Its retention is over, or there was never one of this id.',
+        HINT = 'Call inbox_sequence() again and use the id that it returns.';
+END $$;
+
+-- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
+-- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Returns NULL
+-- if the instance does not exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    locked @extschema@.sequence_instance;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.id = instance
+    RETURNING i.* INTO locked;
+    RETURN locked;
+END $$;
+
+-- Locks an instance that the caller of a public function has named. It must exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_given_instance(instance bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
+BEGIN
+    IF locked.id IS NULL THEN
+        PERFORM @extschema@._inbox_raise_no_instance(instance);
+    END IF;
+    RETURN locked;
+END $$;
+
+-- Locks the instance that a stored message belongs to. Returns NULL for a plain consumer's message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance_of(message bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    current  bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('message_id', message::text, 20);
+    LOOP
+        SELECT m.sequence_instance_id INTO current FROM @extschema@.sequenced_message m WHERE m.id = message;
+        EXIT WHEN current IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
+        instance := @extschema@._inbox_lock_instance(current);
+    END LOOP;
+    RETURN instance;
+END $$;
+
+-- Locks the instance of a context, and creates it if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(
+    sequence text, ordering text, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry         timestamptz;
+    first_position bigint := CASE ordering WHEN 'position' THEN 1 END;
+    instance       @extschema@.sequence_instance;
+BEGIN
+    LOOP
+        UPDATE @extschema@.sequence_instance i SET state = i.state
+        WHERE i.name = sequence AND i.context_id = context
+        RETURNING i.* INTO instance;
+        EXIT WHEN FOUND;
+        SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
+        FROM @extschema@.sequence_type s WHERE s.name = sequence;
+        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
+        -- because the new index has the key, too.
+        INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
+        VALUES (sequence, context, expiry, first_position)
+        ON CONFLICT DO NOTHING
+        RETURNING i.* INTO instance;
+        EXIT WHEN FOUND;
+    END LOOP;
+    RETURN instance;
+END $$;
+
+-- Opens a complete instance again, because one of its messages has to wait. It gets a whole retention for that.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry timestamptz;
+BEGIN
+    SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
+    FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+    UPDATE @extschema@.sequence_instance i
+    SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
+    WHERE i.id = instance.id AND i.state <> 'OPEN';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE undefined_object USING
+        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
+        HINT = 'Declare its sequence with inbox_declare_sequence().';
+END $$;
+-- Ordering by release conditions.
+
+-- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
+-- little difference, which it would with an array.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    part jsonb;
+BEGIN
+    IF condition ? 'predecessor' THEN
+        RETURN passed ? (condition ->> 'predecessor');
+    END IF;
+    FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
+        IF @extschema@._inbox_condition_holds(part, passed) = (condition ? 'or') THEN
+            RETURN condition ? 'or';
+        END IF;
+    END LOOP;
+    RETURN condition ? 'and';
+END $$;
+
+-- Of the given message types, returns those that do not block their successors in an instance any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_passed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    passed text[];
+BEGIN
+    passed := @extschema@._inbox_processed_types(instance, types);
+    IF passed = types OR NOT @extschema@._inbox_stores(instance, 'FAILED') THEN
+        RETURN passed;
+    END IF;
+    -- With on_failure => 'skip', a failure that nothing will retry does not block either.
+    RETURN passed || ARRAY(
+        SELECT m.message_type
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NULL
+          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
+END $$;
+
+-- Returns the predecessors that a message type still waits for in an instance, or NULL if its release condition holds.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_types(instance bigint, condition jsonb, predecessors text[])
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    passed text[];
+    keys   jsonb;
+BEGIN
+    passed := @extschema@._inbox_passed_types(instance, predecessors);
+    IF passed = predecessors THEN
+        RETURN NULL;
+    ELSIF passed = '{}' THEN
+        RETURN predecessors;
+    END IF;
+    keys := jsonb_object(passed, passed);
+    IF @extschema@._inbox_condition_holds(condition, keys) THEN
+        RETURN NULL;
+    END IF;
+    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT keys ? type);
+END $$;
+DROP FUNCTION IF EXISTS @extschema@._inbox_condition_holds(jsonb, text[]);
+-- Ordering by position.
+
+-- If processed_ahead contains a position, returns the last one of its run. The list has the first position of each run, and then the
+-- last one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_run(processed_ahead bigint[], place bigint) RETURNS bigint
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN (
+        SELECT max(r.last)
+        FROM generate_subscripts(processed_ahead, 1) AS n
+        CROSS JOIN LATERAL (SELECT greatest(processed_ahead[n], -processed_ahead[n + 1]) AS last) AS r
+        WHERE place BETWEEN processed_ahead[n] AND r.last);
+END $$;
+
+-- Position ordering: returns why a message cannot have its position, or NULL if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    holder @extschema@.sequenced_message;
+BEGIN
+    IF EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = instance.name AND s.recording_until > now) THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT m.* INTO holder
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
+      AND m.position = place AND NOT m.rejected     -- with all states, the index finds the position
+    ORDER BY m.message_type = type AND m.idempotence_id = key DESC
+    LIMIT 1;
+    IF holder.message_type = type AND holder.idempotence_id = key THEN
+        RETURN NULL;
+    ELSIF holder.id IS NOT NULL OR @extschema@._inbox_end_of_run(instance.processed_ahead, place) IS NOT NULL THEN
+        RETURN format('position %s is taken by another message', place);
+    ELSIF place < instance.next_position THEN
+        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Position ordering: moves next_position past the position that was just processed, and past all finished positions
+-- that follow it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(instance @extschema@.sequence_instance, processed bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    declared @extschema@.sequence_type;
+    next     bigint := instance.next_position;
+    ahead    bigint[] := instance.processed_ahead;
+    last     bigint;
+BEGIN
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+    IF declared.recording_until > now THEN
+        -- While a sequence is only recorded, its positions may start anywhere, and no message waits.
+        SELECT greatest(next, processed, max(m.position)) INTO next
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
+    END IF;
+
+    IF 1 - processed = ANY (ahead) THEN
+        ahead := array_replace(ahead, 1 - processed, -processed);     -- the run before it gets longer
+    ELSIF processed >= next THEN
+        ahead := ahead || ARRAY[processed, -processed];
+    END IF;
+    LOOP
+        last := @extschema@._inbox_end_of_run(ahead, next);
+        IF last IS NOT NULL THEN
+            next := last;
+        ELSE
+            EXIT WHEN NOT EXISTS (
+                SELECT FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id = instance.id AND m.state = 'SKIPPED' AND m.position = next)
+                AND (declared.on_failure = 'block' OR NOT EXISTS (
+                    SELECT FROM @extschema@.sequenced_message m
+                    WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.position = next
+                      AND m.next_attempt_at IS NULL AND NOT m.rejected));
+        END IF;
+        EXIT WHEN next = 9223372036854775807;
+        next := next + 1;
+    END LOOP;
+
+    ahead := ARRAY(SELECT place FROM unnest(ahead) AS place WHERE abs(place) > next);
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = ahead
+    WHERE i.id = instance.id
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
+-- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
+-- able to pass each position.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF place IS NULL THEN
+        RAISE null_value_not_allowed USING
+            MESSAGE = 'position must not be null',
+            DETAIL = format('Sequence "%s" is ordered by position.', sequence),
+            HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
+    ELSIF place < 1 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('position must be at least 1: %s', place),
+            format('Sequence "%s" is ordered by position.', sequence),
+            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
+    ELSIF place > 9223372036854775806 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('position must be at most 9223372036854775806: %s', place),
+            format('Sequence "%s" is ordered by position.', sequence),
+            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
+    END IF;
+END $$;
+-- Ordering by arrival.
+
+-- Arrival ordering: returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
+-- do not. There is one query for each state, because then each one reads a single entry of the index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    failed bigint;
+BEGIN
+    SELECT min(m.position) INTO failed
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED';
+    IF failed IS NOT NULL AND EXISTS (
+        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+        WHERE i.id = instance AND s.on_failure = 'skip')
+    THEN
+        SELECT min(m.position) INTO failed
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL;
+    END IF;
+    RETURN least(failed,
+        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
+        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+END $$;
+
+-- Arrival ordering: locks the instance of a message that has failed, before the caller claims the message. If it is sent again with
+-- another context, this locks the instances of both, always in the same order.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+BEGIN
+    SELECT m.sequence_instance_id INTO old
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_lock_instance(least(old, instance)), @extschema@._inbox_lock_instance(old);
+    END IF;
+END $$;
+
+-- Arrival ordering: locks the instance of a context, if messages may be in line.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(sequence text, context text) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN'
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
+-- Arrival ordering: returns the place behind all messages in line.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN 1 + greatest(0,
+        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
+        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
+        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+END $$;
+
+-- Arrival ordering: whether messages of this context may be in line. Only then is its instance open.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(next_position bigint, retain_until timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN next_position IS NULL AND retain_until = 'infinity';
+
+-- Arrival ordering: marks the first message in line as READY, if it waits. If the line is empty, later messages need not wait any
+-- more: the instance ends, and housekeeping deletes it. Returns whether a message is READY.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_move_line(instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    first bigint := @extschema@._inbox_first_in_line(instance);
+    ready bigint[];
+BEGIN
+    IF first IS NULL THEN
+        -- Somebody may have asked for its id just now.
+        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = now + interval '1 hour'
+        WHERE i.id = instance;
+    ELSE
+        ready := ARRAY(
+            SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
+        PERFORM @extschema@._inbox_mark_ready(instance, ready);
+    END IF;
+    RETURN @extschema@._inbox_stores(instance, 'READY');
+END $$;
+-- Sequence instances, and the order of their messages.
+
+DROP FUNCTION IF EXISTS @extschema@._inbox_lock_context(text, text, interval, text);
+
+-- Decides what happens to a message that is received, or retried after a failure: process, buffered or rejected.
+-- The last three arguments are its declaration. The caller has read them under a lock of the table sequence_instance, so
+-- they cannot change until the transaction ends.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
+    instance @extschema@.sequence_instance, type text, key text, place bigint,
+    condition jsonb, predecessors text[], recording_until timestamptz, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = instance.name FOR SHARE;
+    END IF;
+    IF recording_until > clock_timestamp() THEN
+        reason := NULL;
+    ELSIF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
+        IF @extschema@._inbox_first_in_line(instance.id) < place THEN
+            reason := 'waits for an earlier message of its context';
+        END IF;
+    ELSIF instance.next_position IS NULL THEN
+        reason := 'waits for '
+            || array_to_string(@extschema@._inbox_missing_types(instance.id, condition, predecessors), ', ');
+    ELSE
+        reason := @extschema@._inbox_position_conflict(instance, type, key, place);
+        IF reason IS NOT NULL THEN
+            decision := 'rejected';
+            RETURN;
+        ELSIF place > instance.next_position THEN
+            reason := format('waits for position %s', instance.next_position);
+        END IF;
+    END IF;
+
+    IF reason IS NULL THEN
+        decision := 'process';
+    ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
+        decision := 'rejected';
+        reason := format('the sequence instance has already ended, and the message %s', reason);
+    ELSE
+        decision := 'buffered';
+    END IF;
+END $$;
+
+-- Marks messages of an instance as READY, so that inbox_next() hands them out. Returns whether there are any. They have been due
+-- for a century, so that a clock that is set back does not hide them. The first one still comes first.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instance bigint, messages bigint[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+    due timestamptz := now - interval '100 years';
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET state = 'READY', rejected = false, next_attempt_at = due, state_changed_at = now
+    WHERE m.id = ANY (messages);
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_read_setting('notify')::boolean THEN
+        PERFORM pg_notify('sequential_inbox', instance::text);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Marks the waiting messages of an instance as READY if their turn has come. Returns whether there are any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_waiting(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    waiting record;
+    ready   bigint[] := '{}';
+BEGIN
+    IF instance.next_position IS NOT NULL THEN
+        ready := ARRAY(
+            SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+    ELSE
+        FOR waiting IN
+            SELECT array_agg(m.id) AS messages, t.release_condition, t.predecessors, s.recording_until > now AS is_recording
+            FROM @extschema@.sequenced_message m
+            JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+            JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING'
+            GROUP BY t.message_type, s.name
+        LOOP
+            IF waiting.is_recording
+                OR @extschema@._inbox_missing_types(instance.id, waiting.release_condition, waiting.predecessors) IS NULL
+            THEN
+                ready := ready || waiting.messages;
+            END IF;
+        END LOOP;
+    END IF;
+    RETURN ready <> '{}' AND @extschema@._inbox_mark_ready(instance.id, ready);
+END $$;
+
+-- An instance is complete when no message is left to process and all its required types have passed. With position
+-- ordering, a final type must have passed instead.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    retries bigint;
+    types   text[];
+    passed  text[];
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance.id) THEN
+        NULL;     -- the usual case
+    ELSIF @extschema@._inbox_stores(instance.id, 'WAITING') OR @extschema@._inbox_stores(instance.id, 'READY') THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+        -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
+        SELECT count(m.next_attempt_at) INTO retries
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED';
+        IF retries > 0 THEN
+            RETURN false;
+        END IF;
+    END IF;
+
+    SELECT s.required_types INTO types
+    FROM @extschema@.sequence_type s
+    WHERE s.name = instance.name AND s.messages <> '[]';
+    passed := @extschema@._inbox_passed_types(instance.id, types);
+    RETURN CASE WHEN instance.next_position IS NULL THEN passed @> types ELSE passed <> '{}' END;
+END $$;
+
+-- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
+-- closes the instance if it is complete. Returns whether a message is READY.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
+    instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz;
+    expiry timestamptz;
+BEGIN
+    IF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
+        RETURN @extschema@._inbox_move_line(instance.id);
+    ELSIF instance.next_position IS NOT NULL THEN
+        instance := @extschema@._inbox_advance(instance, processed);
+    END IF;
+    IF @extschema@._inbox_stores(instance.id, 'WAITING') AND @extschema@._inbox_release_waiting(instance)
+        OR @extschema@._inbox_stores(instance.id, 'READY')
+    THEN
+        RETURN true;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_may_be_complete(instance.id, instance.name)
+        AND @extschema@._inbox_is_complete(instance)
+    THEN
+        -- Its claims are kept for a retention from now on.
+        now := clock_timestamp();
+        SELECT now + s.retention INTO expiry FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
+        WHERE i.id = instance.id;
+    END IF;
+    RETURN false;
+END $$;
+-- Deletes old instances and dead letters.
+
+-- Deletes the expired dead letters of plain consumers. Returns their number.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    failed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    removed       bigint;
+BEGIN
+    -- The index can answer the first line.
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL AND o.created_at < failed_before
+          AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
+        LIMIT batch_size
+        FOR UPDATE SKIP LOCKED));
+    GET DIAGNOSTICS removed = ROW_COUNT;
+    RETURN removed;
+END $$;
+
+-- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
+-- a list, returns any of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now           timestamptz := clock_timestamp();
+    failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+BEGIN
+    RETURN ARRAY(
+        SELECT i.id
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state IN ('CLOSED', 'EXPIRED')
+          AND i.retain_until BETWEEN '-infinity' AND now     -- a range, so that Postgres expects few rows and uses the index
+          AND (candidates IS NULL OR i.id = ANY (candidates))
+          AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.sequential_inbox_idempotence c
+              WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.sequenced_message m
+              WHERE m.sequence_instance_id = i.id AND (
+                  m.state IN ('WAITING', 'READY') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+        LIMIT batch_size);
+END $$;
+
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. Such
+-- instances also have claims of their own, which are kept for claim_retention. If a declaration gives a stream an end, its instances
+-- get one, too. Returns the number of changes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    now            timestamptz := clock_timestamp();
+    claimed_before timestamptz := now - @extschema@._inbox_read_setting('claim_retention')::interval;
+    ended          record;
+    type           text;
+    old            text[];
+    changes        bigint := 0;
+    count          bigint;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id
+        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state IN ('OPEN', 'EXPIRED')
+          AND o.retain_until BETWEEN '-infinity' AND now
+        LIMIT batch_size
+        FOR UPDATE OF o SKIP LOCKED));
+    GET DIAGNOSTICS changes = ROW_COUNT;
+    FOR ended IN
+        SELECT o.id, now + s.retention AS expiry
+        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN' AND o.retain_until = 'infinity'
+        LIMIT batch_size
+        FOR UPDATE OF o SKIP LOCKED
+    LOOP
+        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
+        changes := changes + 1;
+    END LOOP;
+
+    FOR type IN
+        SELECT t.message_type FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
+    LOOP
+        old := ARRAY(
+            SELECT c.idempotence_id
+            FROM (
+                SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
+                WHERE o.message_type = type
+                ORDER BY o.idempotence_id
+                LIMIT batch_size) AS c
+            WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
+                SELECT FROM @extschema@.sequenced_message m
+                WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL));
+        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = ANY (old);
+        GET DIAGNOSTICS count = ROW_COUNT;
+        changes := changes + count;
+    END LOOP;
+    RETURN changes;
+END $$;
+-- Claiming messages.
 
 -- Claims a message for a plain consumer. Returns false for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
@@ -1528,18 +1982,49 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
     'deletes the claim of a plain consumer, so that a replay is processed again; false: there is no such claim';
--- Receiving the messages of declared sequences.
 
--- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
--- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
-CREATE OR REPLACE FUNCTION @extschema@._inbox_set_lock_timeout(new_value text) RETURNS text
-LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
 DECLARE
-    old_value text := current_setting('lock_timeout');
+    declared @extschema@.sequence_type;
+    instance bigint;
 BEGIN
-    EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
-    RETURN old_value;
+    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
+    SELECT i.id INTO instance
+    FROM @extschema@.sequence_instance i
+    WHERE i.name = sequence_name AND i.context_id = context_id;
+    IF FOUND THEN
+        RETURN instance;
+    END IF;
+
+    -- This only locks the table, so that the declaration cannot change after it was read.
+    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;
+    END IF;
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+    RETURN (@extschema@._inbox_lock_context(sequence_name, declared.ordering, context_id)).id;
 END $$;
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
+    'returns the id of the sequence instance of a context, and creates the instance if there is none';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+-- Receiving the messages of declared sequences.
 
 -- Stores a message that has to wait. A rejected message becomes a dead letter and loses its claim. A message that has
 -- failed before keeps its record.
@@ -1579,29 +2064,6 @@ BEGIN
         PERFORM @extschema@._inbox_reopen(instance);
     END IF;
     RETURN stored;
-END $$;
-
--- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
--- able to pass each position.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF place IS NULL THEN
-        RAISE null_value_not_allowed USING
-            MESSAGE = 'position must not be null',
-            DETAIL = format('Sequence "%s" is ordered by position.', sequence),
-            HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
-    ELSIF place < 1 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at least 1: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
-    ELSIF place > 9223372036854775806 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at most 9223372036854775806: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
-    END IF;
 END $$;
 
 -- Arrival ordering: receives a message. Only a context with messages in line has an open instance.
@@ -2865,448 +3327,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_drop_sequence IS 'drops the declaration of a sequence that has no instances';
 DROP FUNCTION IF EXISTS @extschema@._inbox_declare_type(text, jsonb), @extschema@._inbox_check_order(text);
--- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
--- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
-
--- Whether new claims fill the current table. Then older ones are packed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
-BEGIN
-    RETURN pg_relation_size(current) > 0
-        AND pg_total_relation_size(current) >= pg_size_bytes(@extschema@._inbox_read_setting('claim_table_size'));
-END $$;
-
--- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
--- then it always fits into a block and leaves no room for another one, and the compiled code finds it without the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    written bigint;
-BEGIN
-    EXECUTE format($query$
-        WITH written AS (
-            INSERT INTO @extschema@.inbox_packed_%s AS p (page, hashes)
-            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '') FROM unnest($2) AS u (hash) GROUP BY 1
-            RETURNING length(p.hashes) / 12 AS hashes)
-        SELECT coalesce(sum(w.hashes), 0) FROM written w $query$, run) INTO written USING pages, hashes;
-    RETURN written;
-END $$;
-
--- Returns a table for a new run. One must be left for merging.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_free_run(to_merge boolean) RETURNS integer
-LANGUAGE sql AS $$
-    SELECT min(i) FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r)
-    HAVING to_merge OR count(*) > 1 $$;
-
--- Packs the next claims of the table that is emptied next.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    run         integer := @extschema@._inbox_free_run(false);
-    oldest      text := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
-    first       text[] := coalesce(ring.packed_to, '{"",""}');
-    last        text[];
-    claims      text;
-    hashes      bytea[];
-    pages       bigint;
-    packed_from timestamptz;
-    packed_to   timestamptz;
-BEGIN
-    -- If the table was never sealed, its claims come from a dump that is being restored, or it is empty. _inbox_empty_tables() finds out.
-    IF run IS NULL OR ring.packed_at IS NOT NULL OR ring.oldest_sealed_at = '-infinity' OR NOT @extschema@._inbox_is_full(ring) OR EXISTS (
-        -- A subscriber of an older publication would lose the claims.
-        SELECT FROM pg_publication_rel p
-        WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
-            SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass))
-    THEN
-        RETURN false;
-    END IF;
-
-    EXECUTE format(
-        'SELECT ARRAY[c.consumer, c.message_id] FROM %s c WHERE (c.consumer, c.message_id) > ($1, $2)
-         ORDER BY c.consumer, c.message_id OFFSET $3 - 1 LIMIT 1', oldest) INTO last USING first[1], first[2], at_most;
-    claims := format('FROM %s c WHERE (c.consumer, c.message_id) > (%L, %L)', oldest, first[1], first[2]);
-    IF last IS NOT NULL THEN
-        claims := claims || format(' AND (c.consumer, c.message_id) <= (%L, %L)', last[1], last[2]);
-    END IF;
-    -- The lock makes sure that the claim is not being given back.
-    EXECUTE format(
-        'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
-         SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
-         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE ON CONFLICT DO NOTHING', claims);
-    EXECUTE format('SELECT min(c.claimed_at), max(c.claimed_at), array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
-    INTO packed_from, packed_to, hashes USING ring.salt;
-    IF hashes IS NOT NULL THEN
-        pages := cardinality(hashes) / 500 + 1;
-        INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages)
-        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to, @extschema@._inbox_write_pages(run, pages, hashes), pages);
-    END IF;
-    UPDATE @extschema@.inbox_claim_ring r SET
-        packed_to = last, packed_at = CASE WHEN last IS NULL THEN clock_timestamp() END
-    WHERE r.generation = ring.generation;
-    RETURN true;
-END $$;
-
--- Merges runs, some pages at a time. A run is merged with all newer ones when these have as many claims together. So a
--- billion claims are in about ten runs, and each claim is written six times. A run that covers a longer time would keep expired claims.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    free    integer := @extschema@._inbox_free_run(true);
-    quarter interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
-    merging @extschema@.inbox_claim_run;
-    source  @extschema@.inbox_claim_run;
-    first   bigint;
-    last    bigint;
-    part    bytea[];
-    hashes  bytea[] := '{}';
-    written bigint;
-BEGIN
-    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
-    IF NOT FOUND THEN
-        WITH newer AS (
-            SELECT r.*, row_number() OVER w AS runs, sum(r.claims) OVER w AS total,
-                min(r.claimed_from) OVER w AS first, max(r.claimed_to) OVER w AS last, max(r.claimed_to - r.claimed_from) OVER w AS longest
-            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY'
-            WINDOW w AS (ORDER BY r.generation DESC, r.claimed_to DESC, r.id))
-        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
-        SELECT free, 'MERGING', max(n.generation), min(n.claimed_from), max(n.claimed_to), 0,
-            sum(n.claims)::bigint / 500 + 1, array_agg(n.id), sum(n.claims)::bigint / at_most + 1, 0
-        FROM newer n
-        WHERE n.runs <= (
-            SELECT max(o.runs) FROM newer o
-            WHERE o.runs >= 3 AND 2 * o.claims <= o.total AND o.last - o.first <= greatest(quarter, o.longest))
-        HAVING count(*) > 0 AND free IS NOT NULL
-        RETURNING r.* INTO merging;
-    END IF;
-    IF merging.id IS NULL THEN
-        RETURN false;
-    END IF;
-
-    first := merging.merged * merging.pages / merging.slices;
-    last := (merging.merged + 1) * merging.pages / merging.slices - 1;
-    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
-        EXECUTE format($query$
-            SELECT array_agg(h.hash)
-            FROM @extschema@.inbox_packed_%s p
-            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
-            WHERE p.page BETWEEN $1 * $4 / $3 AND ($2 + 1) * $4 / $3 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $1 AND $2
-              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $5)
-            $query$, source.id) INTO part USING first, last, merging.pages, source.pages, source.generation;
-        hashes := hashes || part;
-    END LOOP;
-
-    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
-    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, merged = r.merged + 1 WHERE r.id = merging.id;
-    IF merging.merged + 1 = merging.slices THEN
-        UPDATE @extschema@.inbox_claim_run r SET
-            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
-        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
-    END IF;
-    RETURN true;
-END $$;
-
--- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
-    old_timeout text;
-    has_worked  boolean := false;
-BEGIN
-    IF NOT @extschema@._inbox_is_full(ring) AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
-        RETURN false;
-    END IF;
-    old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
-    -- Keeps rotations away, and a second step at the same time.
-    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation FOR NO KEY UPDATE;
-    IF FOUND THEN
-        BEGIN
-            has_worked := @extschema@._inbox_pack_claims(ring, at_most);
-        EXCEPTION
-            WHEN lock_not_available THEN     -- somebody is changing an old claim, so the ring cannot rotate anyway
-                has_worked := false;
-        END;
-        has_worked := has_worked OR @extschema@._inbox_merge_runs(at_most);
-        -- Do not wait until the old tables are emptied: a dump can miss their rows, but have the list from before.
-        UPDATE @extschema@.inbox_claim_ring r SET runs = @extschema@._inbox_ready_runs()
-        WHERE r.generation = ring.generation AND r.runs IS DISTINCT FROM @extschema@._inbox_ready_runs();
-    END IF;
-    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-    RETURN has_worked;
-EXCEPTION
-    WHEN lock_not_available THEN
-        RETURN false;
-END $$;
 -- Retention: ends and deletes sequence instances, deletes dead letters, and rotates the ring.
-
--- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
--- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
--- is enough that the claims of the other one are packed. The minute is for pg_dump, which locks tables after its snapshot.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
-DECLARE
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
-BEGIN
-    RETURN least(
-        greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),
-        CASE
-            WHEN NOT @extschema@._inbox_is_full(ring) THEN NULL
-            WHEN ring.oldest_sealed_at = '-infinity' THEN '-infinity'
-            ELSE ring.packed_at + interval '1 minute'
-        END);
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    ring @extschema@.inbox_claim_ring;
-BEGIN
-    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
-    RETURN ring;
-END $$;
-
--- Returns the runs whose tables can be emptied: expired ones, and those that were merged before the snapshot of any dump. What is in
--- inbox_claim_kept is deleted before its claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs() RETURNS SETOF @extschema@.inbox_claim_run
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    now       timestamptz := clock_timestamp();
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
-BEGIN
-    RETURN QUERY SELECT r.* FROM @extschema@.inbox_claim_run r
-    WHERE r.state = 'REPLACED' AND r.changed_at < now - interval '1 minute'
-       OR r.state = 'READY' AND r.claimed_to < now - retention
-          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= r.claimed_to)
-          AND NOT EXISTS (     -- a new run could take its table
-              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
-END $$;
-
--- Returns what inbox_claim_ring stores about the runs.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
-BEGIN
-    RETURN (
-        SELECT array_agg(n.number ORDER BY r.id, n.place)
-        FROM @extschema@.inbox_claim_run r
-        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
-        WHERE r.state = 'READY');
-END $$;
-
--- If it is time, empties the oldest table of the ring and makes it the current one. Also empties the tables of old runs. Gives up if
--- another transaction is in the way. If this has locked the ring, new claims wait until this transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(OUT rotated boolean, OUT has_locked boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
-    old_timeout text;
-    now         timestamptz;
-    due         timestamptz;
-    next        text;
-    has_rows    boolean := false;
-    run         @extschema@.inbox_claim_run;
-BEGIN
-    rotated := false;
-    has_locked := false;
-    -- A transaction does not wait for its own lock, so it must not rotate after it has written a claim.
-    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring) AND NOT EXISTS (SELECT FROM @extschema@._inbox_old_runs()) OR EXISTS (
-        SELECT FROM pg_locks l
-        WHERE l.pid = pg_backend_pid() AND l.relation = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row')
-    THEN
-        RETURN;
-    END IF;
-
-    -- An error in this block releases its locks immediately.
-    BEGIN
-        old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
-        LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
-        now := clock_timestamp();     -- all claims were committed before this
-        ring := @extschema@._inbox_read_ring();
-        IF ring IS NULL THEN     -- only the schema of inbox.sql was restored
-            INSERT INTO @extschema@.inbox_claim_ring AS r VALUES (0, '-infinity', '-infinity') RETURNING r.* INTO ring;
-        END IF;
-
-        FOR run IN SELECT * FROM @extschema@._inbox_old_runs() LOOP
-            EXECUTE format('LOCK TABLE @extschema@.inbox_packed_%s IN ACCESS EXCLUSIVE MODE NOWAIT', run.id);
-            EXECUTE format('TRUNCATE @extschema@.inbox_packed_%s', run.id);
-            DELETE FROM @extschema@.inbox_claim_run r WHERE r.id = run.id;
-        END LOOP;
-
-        -- Another transaction may have just rotated the ring. Citus cannot compute this time in a condition with a table.
-        due := @extschema@._inbox_next_rotation(ring);
-        IF now >= due AND (ring.packed_at IS NOT NULL OR NOT EXISTS (
-            SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= ring.oldest_sealed_at))
-        THEN
-            -- Do not wait for this lock. New claims are already waiting at the gate, and a parallel pg_dump fails if another
-            -- session waits for an exclusive lock on a table that it is dumping.
-            next := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
-            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', next);
-            IF ring.oldest_sealed_at = '-infinity' THEN
-                EXECUTE format('SELECT EXISTS (SELECT FROM %s)', next) INTO has_rows;
-            END IF;
-            IF has_rows THEN
-                -- A dump is being restored, and the ring's row is still missing. The age of these claims is unknown.
-                ring.oldest_sealed_at := now;
-            ELSE
-                EXECUTE format('TRUNCATE %s', next);
-                DELETE FROM @extschema@.sequenced_message m
-                WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-                    SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
-                rotated := true;
-            END IF;
-        END IF;
-
-        -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
-        DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation;
-        IF rotated THEN
-            ring.generation := ring.generation + 1;
-            ring.oldest_sealed_at := ring.sealed_at;
-            ring.sealed_at := now;
-            ring.packed_to := NULL;
-            ring.packed_at := NULL;
-        END IF;
-        ring.runs := @extschema@._inbox_ready_runs();
-        INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
-        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-        has_locked := true;
-    EXCEPTION
-        WHEN lock_not_available THEN
-            rotated := false;
-        WHEN internal_error THEN
-            -- This is how Citus reports a lock timeout on another node.
-            IF NOT SQLERRM ^@ 'failure on connection' THEN
-                RAISE;
-            END IF;
-            rotated := false;
-    END;
-END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_rotate();
-
--- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
-    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
-    removed        bigint;
-BEGIN
-    DELETE FROM @extschema@.inbox_claim_returned b
-    WHERE b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
-    WITH expired AS (
-        DELETE FROM @extschema@.inbox_claim_kept c
-        WHERE c.ctid = ANY (ARRAY(
-            SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
-            ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED))
-        RETURNING c.consumer, c.message_id),
-    skipped AS (
-        DELETE FROM @extschema@.sequenced_message m USING expired e
-        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED')
-    SELECT count(*) INTO removed FROM expired;
-    RETURN removed;
-END $$;
-
--- Deletes the expired dead letters of plain consumers. Returns their number.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    failed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
-    removed       bigint;
-BEGIN
-    -- The index can answer the first line.
-    DELETE FROM @extschema@.sequenced_message m
-    WHERE m.id = ANY (ARRAY(
-        SELECT o.id FROM @extschema@.sequenced_message o
-        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL AND o.created_at < failed_before
-          AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
-        LIMIT batch_size
-        FOR UPDATE SKIP LOCKED));
-    GET DIAGNOSTICS removed = ROW_COUNT;
-    RETURN removed;
-END $$;
-
--- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
--- a list, returns any of them.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
-RETURNS bigint[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    now           timestamptz := clock_timestamp();
-    failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
-BEGIN
-    RETURN ARRAY(
-        SELECT i.id
-        FROM @extschema@.sequence_type s
-        JOIN @extschema@.sequence_instance i ON i.name = s.name
-        WHERE i.state IN ('CLOSED', 'EXPIRED')
-          AND i.retain_until BETWEEN '-infinity' AND now     -- a range, so that Postgres expects few rows and uses the index
-          AND (candidates IS NULL OR i.id = ANY (candidates))
-          AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
-          AND NOT EXISTS (
-              SELECT FROM @extschema@.sequential_inbox_idempotence c
-              WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
-          AND NOT EXISTS (
-              SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
-        LIMIT batch_size);
-END $$;
-
--- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. Such
--- instances also have claims of their own, which are kept for claim_retention. If a declaration gives a stream an end, its instances
--- get one, too. Returns the number of changes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    now            timestamptz := clock_timestamp();
-    claimed_before timestamptz := now - @extschema@._inbox_read_setting('claim_retention')::interval;
-    ended          record;
-    type           text;
-    old            text[];
-    changes        bigint := 0;
-    count          bigint;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
-    WHERE i.id = ANY (ARRAY(
-        SELECT o.id
-        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state IN ('OPEN', 'EXPIRED')
-          AND o.retain_until BETWEEN '-infinity' AND now
-        LIMIT batch_size
-        FOR UPDATE OF o SKIP LOCKED));
-    GET DIAGNOSTICS changes = ROW_COUNT;
-    FOR ended IN
-        SELECT o.id, now + s.retention AS expiry
-        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN' AND o.retain_until = 'infinity'
-        LIMIT batch_size
-        FOR UPDATE OF o SKIP LOCKED
-    LOOP
-        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
-        changes := changes + 1;
-    END LOOP;
-
-    FOR type IN
-        SELECT t.message_type FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
-    LOOP
-        old := ARRAY(
-            SELECT c.idempotence_id
-            FROM (
-                SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
-                WHERE o.message_type = type
-                ORDER BY o.idempotence_id
-                LIMIT batch_size) AS c
-            WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
-                SELECT FROM @extschema@.sequenced_message m
-                WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL));
-        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = ANY (old);
-        GET DIAGNOSTICS count = ROW_COUNT;
-        changes := changes + count;
-    END LOOP;
-    RETURN changes;
-END $$;
 
 -- Other joins than nested loops would read all instances or all claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
@@ -3743,6 +3764,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); a packed claim was made between
 claimed_at and attributes ->> claimed_before';
+-- Finds stored state that contradicts itself.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that are
 -- processed in the meantime.
@@ -3840,18 +3862,6 @@ COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a u
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
-LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,

@@ -51,7 +51,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS 
 LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequential_inbox.notify', true) = 'off' THEN 'off' END;
 
 HEADER
-    sql_files | grep -vE '/(worker|statistics|metrics|deprecated)' | sed 's/compiled/uncompiled/' | xargs cat
+    sql_files | grep -vE '/(filter|worker|statistics|metrics|deprecated)' | sed 's,extension/compiled,standalone/uncompiled,' | xargs cat
     cat <<'FOOTER'
 $script$, '@extschema@', home), replace('; *(--[^~]*)?~+(?=--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)))
     LOOP

@@ -28,9 +28,9 @@ sed "s/@CARGO_VERSION@/$version/" "$extension.control" >"$scripts/$extension.con
     for file in $(sql_files); do
         cat "$file"
         # The library can only read UTF-8.
-        if [ "$file" = sql/compiled.sql ]; then
+        if [ "$file" = sql/extension/compiled.sql ]; then
             echo "DO \$uncompiled\$ BEGIN IF getdatabaseencoding() <> 'UTF8' THEN"
-            cat sql/uncompiled.sql
+            cat sql/standalone/uncompiled.sql
             echo 'END IF; END $uncompiled$;'
         fi
     done

@@ -1,6 +1,6 @@
 //! Claims in compiled code.
 //!
-//! The rules are in `sql/claims.sql`. At READ COMMITTED, these functions take the same steps with
+//! The rules are in `sql/claims/store.sql`. At READ COMMITTED, these functions take the same steps with
 //! fewer statements: they look keys up in the indexes directly, and call SQL only if there is
 //! something to do. In all other cases, and for arguments that are not valid, the SQL functions do
 //! everything.

@@ -1,4 +1,4 @@
-//! Says quickly that a message has no claim in the sealed tables of the ring. `sql/compiled.sql` makes this filter.
+//! Says quickly that a message has no claim in the sealed tables of the ring. `sql/extension/compiled.sql` makes this filter.
 
 use pgrx::pg_sys;
 

@@ -2,7 +2,7 @@
 //!
 //! The inbox is complete in SQL, in the folder `sql`. This library makes the frequent calls faster,
 //! and does what SQL cannot do: it looks at uncommitted rows, counts in shared memory, and runs a
-//! background worker. It never restates a rule, except in `receive`. `sql/compiled.sql` declares
+//! background worker. It never restates a rule, except in `receive`. `sql/extension/compiled.sql` declares
 //! its functions.
 
 use pgrx::prelude::*;

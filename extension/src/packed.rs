@@ -1,4 +1,4 @@
-//! Looks up packed claims, at READ COMMITTED. `sql/packed.sql` has the same steps in SQL.
+//! Looks up packed claims, at READ COMMITTED. `sql/claims/packed.sql` has the same steps in SQL.
 
 use std::ffi::CStr;
 

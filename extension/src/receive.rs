@@ -1,7 +1,7 @@
 //! Receives a message that arrives in order, if its sequence instance is open. Usually one claim is
 //! all that is written.
 //!
-//! This is the one place that repeats rules of `sql/order.sql`. `inbox_receive()` decides in all
+//! This is the one place that repeats rules of `sql/ordering/dispatch.sql`. `inbox_receive()` decides in all
 //! other cases.
 
 use std::cell::RefCell;

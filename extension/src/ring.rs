@@ -1,5 +1,5 @@
 //! The ring of tables with the claims of plain consumers, at READ COMMITTED. `docs/ring.md` explains the protocol, and
-//! `sql/ring.sql` has the same steps in SQL.
+//! `sql/claims/ring.sql` has the same steps in SQL.
 
 use std::cell::{Cell, OnceCell};
 use std::ffi::CStr;

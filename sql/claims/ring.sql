@@ -205,3 +205,12 @@ UNION ALL
 SELECT *, 3 FROM @extschema@.inbox_claim_kept;
 COMMENT ON VIEW @extschema@._inbox_plain_claim IS
     'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
+BEGIN
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    RETURN ring;
+END $$;

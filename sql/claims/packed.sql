@@ -131,3 +131,14 @@ BEGIN
     INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
     ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
 END $$;
+
+-- Returns what inbox_claim_ring stores about the runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN (
+        SELECT array_agg(n.number ORDER BY r.id, n.place)
+        FROM @extschema@.inbox_claim_run r
+        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
+        WHERE r.state = 'READY');
+END $$;

@@ -1,16 +1,5 @@
 -- Receiving the messages of declared sequences.
 
--- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
--- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
-CREATE OR REPLACE FUNCTION @extschema@._inbox_set_lock_timeout(new_value text) RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    old_value text := current_setting('lock_timeout');
-BEGIN
-    EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
-    RETURN old_value;
-END $$;
-
 -- Stores a message that has to wait. A rejected message becomes a dead letter and loses its claim. A message that has
 -- failed before keeps its record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
@@ -49,29 +38,6 @@ BEGIN
         PERFORM @extschema@._inbox_reopen(instance);
     END IF;
     RETURN stored;
-END $$;
-
--- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
--- able to pass each position.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF place IS NULL THEN
-        RAISE null_value_not_allowed USING
-            MESSAGE = 'position must not be null',
-            DETAIL = format('Sequence "%s" is ordered by position.', sequence),
-            HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
-    ELSIF place < 1 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at least 1: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
-    ELSIF place > 9223372036854775806 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at most 9223372036854775806: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
-    END IF;
 END $$;
 
 -- Arrival ordering: receives a message. Only a context with messages in line has an open instance.

@@ -17,18 +17,6 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempo
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
-LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
-
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,

@@ -1,0 +1,12 @@
+-- Lock timeouts.
+
+-- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
+-- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_set_lock_timeout(new_value text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    old_value text := current_setting('lock_timeout');
+BEGIN
+    EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
+    RETURN old_value;
+END $$;

@@ -1,0 +1,107 @@
+-- The tables of the claim ring and of packed claims.
+
+-- Claims of plain consumers are in a ring of three tables. New claims go to the current table, and the other two are
+-- sealed. See ring.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
+    consumer     text COLLATE "C" NOT NULL,
+    message_id   text COLLATE "C" NOT NULL,
+    claimed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    attributes   jsonb,
+    processed_at timestamptz,
+    attempts     integer,
+    PRIMARY KEY (consumer, message_id)
+);
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
+    'when the inbox handed it out or an operator skipped it; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers: one of the three tables of the ring';
+
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
+    generation       bigint PRIMARY KEY,
+    sealed_at        timestamptz NOT NULL,
+    oldest_sealed_at timestamptz NOT NULL
+);
+INSERT INTO @extschema@.inbox_claim_ring
+SELECT 0, '-infinity', '-infinity' WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_ring);
+COMMENT ON TABLE @extschema@.inbox_claim_ring IS
+    'Which table of the ring takes new claims. The lock of this table is the gate between claims and rotations';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.generation IS
+    'number of rotations; the current table is inbox_claim_<generation % 3>';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.sealed_at IS 'when the previous table was sealed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.oldest_sealed_at IS 'when the table that is emptied next was sealed';
+ALTER TABLE @extschema@.inbox_claim_ring
+    ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
+    ADD COLUMN IF NOT EXISTS packed_at timestamptz,
+    ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
+    ADD COLUMN IF NOT EXISTS runs bigint[];
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
+    'consumer and message id of the last claim in the table that is emptied next that has been packed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
+
+-- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
+    page   bigint PRIMARY KEY,
+    hashes bytea NOT NULL
+);
+COMMENT ON COLUMN @extschema@.inbox_packed_0.page IS 'the page to which the hashes belong, from 0';
+COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of some hundred claims, 12 bytes each';
+DO $$
+BEGIN
+    -- Citus cannot do this in an upgrade.
+    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes') THEN
+        ALTER TABLE @extschema@.inbox_packed_0 ALTER hashes SET STORAGE PLAIN;
+    END IF;
+    FOR i IN 0 .. 19 LOOP
+        EXECUTE format('CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', i);
+        EXECUTE format('COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
+    END LOOP;
+END $$;
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
+    id           integer PRIMARY KEY,
+    state        text NOT NULL,
+    generation   bigint NOT NULL,
+    claimed_from timestamptz NOT NULL,
+    claimed_to   timestamptz NOT NULL,
+    claims       bigint NOT NULL,
+    pages        bigint NOT NULL,
+    changed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    sources      integer[],
+    slices       bigint,
+    merged       bigint
+);
+COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS 'the generation of the ring in which the newest of the claims were made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: in how many steps it is made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
+    hash       bytea PRIMARY KEY,
+    generation bigint NOT NULL
+);
+COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not count in runs of an older generation of the ring';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
+COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
