@@ -432,6 +432,28 @@ COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not co
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
 COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+-- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key there would
+-- detect that, but raises 23505 during REINDEX CONCURRENTLY.
+
+-- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
+--
+-- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it while it plans
+-- the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unique_key(claims regclass) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_index i
+        WHERE i.indrelid = claims AND i.indisunique AND i.indisvalid AND i.indpred IS NULL
+          AND i.indnkeyatts = 2 AND ARRAY[i.indkey[0], i.indkey[1]] @> '{1,2}')
+    THEN
+        RETURN true;
+    END IF;
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('claim table %s has no unique key', claims),
+        DETAIL = 'The inbox cannot detect duplicates without it.',
+        HINT = 'Add the primary key again.';
+END $$;
 -- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
 --
 -- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
@@ -3400,6 +3422,9 @@ COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
 -- There are no statistics.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
 LANGUAGE sql RETURN event;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$

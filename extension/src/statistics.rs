@@ -175,6 +175,13 @@ fn require_counters() {
 /// `_inbox_count(kind, name, event)`
 #[pg_extern(sql = false)]
 fn inbox_count_3(kind: &str, name: &str, event: &str) -> String {
+    inbox_count_many_5(kind, name, event, 1);
+    event.to_owned()
+}
+
+/// `_inbox_count_many(kind, name, event, n)`
+#[pg_extern(sql = false)]
+fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
     if name.len() > NAME_BYTES {
         raise(
             PgSqlErrorCode::ERRCODE_STRING_DATA_RIGHT_TRUNCATION,
@@ -192,6 +199,8 @@ fn inbox_count_3(kind: &str, name: &str, event: &str) -> String {
         Kind::Sequence
     };
     let counter = match event {
+        "claimed" => Counter::Claimed,
+        "claim_duplicate" => Counter::Duplicate,
         "process" => Counter::ReceivedProcess,
         "buffered" => Counter::ReceivedBuffered,
         "duplicate" => Counter::ReceivedDuplicate,
@@ -202,8 +211,9 @@ fn inbox_count_3(kind: &str, name: &str, event: &str) -> String {
         "retried" => Counter::Retried,
         _ => Counter::Failed,
     };
-    count(kind, name, counter, 1);
-    event.to_owned()
+    if number > 0 {
+        count(kind, name, counter, number as usize);
+    }
 }
 
 /// `inbox_stat_counters(missing_ok)`

@@ -86,6 +86,10 @@ LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'inbox_parameter_4_wrapper';
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_3_wrapper';
 
+-- Counts an event n times. The results of inbox_claim() are the events claimed and claim_duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_many_5_wrapper';
+
 -- Calls inbox_grant() from the script of an upgrade. pg_dump saves these privileges, although it leaves out those that a
 -- script grants itself.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_again(role text, access text) RETURNS void

@@ -4,6 +4,9 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
 LANGUAGE sql RETURN event;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
