@@ -11,6 +11,10 @@ export PG
 endif
 export STREAM SEQUENCE ORDER SEED MINUTES DURATION CONSUMERS ARGS MAJORS TO ADVISORIES CITUS_PG_CONFIG
 
+# Gives a command the Postgres that `make setup` has found.
+SHELL := bash
+with_postgres := . scripts/lib/common.sh && load_setup &&
+
 .DEFAULT_GOAL := help
 .PHONY: help setup install uninstall all demo console check test test-all fuzz chaos bench examples inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
@@ -21,7 +25,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z.-]+:.*## / { printf "  %-20s %s\n", $$1, $$2 }' Makefile
 
 setup:
-	@scripts/setup.sh
+	@scripts/setup/postgres.sh
 
 install: setup ## build the extension and install it into Postgres
 	@scripts/install-extension.sh release
@@ -30,7 +34,7 @@ uninstall: setup ## remove it
 	@scripts/uninstall-extension.sh
 
 demo: install ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.json)
-	@scripts/demo.sh
+	@$(with_postgres) cargo run --quiet --package sequential-inbox-demo
 
 console: setup ## see what is stuck: the operators' web page, with an example
 	@scripts/console.sh
@@ -44,38 +48,44 @@ test: setup ## run every test
 test-all: ## run every test with each Postgres (MAJORS="15 17")
 	@scripts/test-all.sh
 
+fuzzer = cargo run --quiet --package inbox-fuzz -- --seconds $$(($(or $(MINUTES),1) * 60)) $(SEED:%=--seed=%)
 fuzz: setup ## random concurrent histories (MINUTES=n SEED=n)
-	@scripts/fuzz.sh
+	@scripts/install-extension.sh dev
+	@$(with_postgres) heading "fuzzing the extension" && $(fuzzer) --install extension
+	@$(with_postgres) heading "fuzzing inbox.sql" && $(fuzzer) --install client/inbox.sql
 
+chaos_test = cargo run --quiet --package inbox-chaos -- $(SEED:%=--seed=%) $(CONSUMERS:%=--consumers=%)
 chaos: install ## kill consumers, sessions, servers and brokers (DURATION=seconds SEED=n)
-	@scripts/chaos.sh
+	@scripts/setup/brokers.sh
+	@$(with_postgres) $(chaos_test) $(DURATION:%=--duration=%)
+	@$(with_postgres) $(chaos_test) --stream=100000
 
 bench: install ## compare the speed with hand-written SQL (ARGS="--only claims")
-	@scripts/bench.sh
+	@$(with_postgres) cargo run --quiet --release --package sequential-inbox-bench -- $${ARGS:-}
 
 examples: install ## run the consumers in five languages
 	@scripts/examples.sh
 
 inbox.sql: ## make client/inbox.sql from sql/
-	@scripts/inbox-sql.sh
+	@script=$$(scripts/assemble.sh sql/standalone/installer.sql) && printf '%s\n' "$$script" >client/inbox.sql
 
 docs: ## build the documentation as a book
 	@scripts/docs.sh
 
 check-monitoring: install ## test alerts, dashboard and exporters
-	@scripts/check-monitoring.sh
+	@scripts/check/monitoring.sh
 
 check-pg-cron: install ## run the housekeeping job of docs/retention.md
-	@scripts/check-pg-cron.sh
+	@scripts/check/pg-cron.sh
 
 check-citus: ## test with Citus (CITUS_PG_CONFIG=path of its pg_config)
-	@scripts/check-citus.sh
+	@scripts/check/citus.sh
 
 check-upgrade-major: ## pg_upgrade with data, from PG to TO
-	@scripts/check-upgrade-major.sh
+	@scripts/check/upgrade-major.sh
 
 valgrind: install ## run the SQL tests under valgrind
-	@scripts/valgrind.sh
+	@scripts/check/valgrind.sh
 
 # Releases. CONTRIBUTING.md explains these targets.
 
@@ -83,25 +93,25 @@ all: setup ## build the extension without installing it
 	@scripts/install-extension.sh release target/built
 
 package: setup ## make a Debian package
-	@scripts/package.sh
+	@scripts/release/package.sh
 
 check-package: package ## install it into a fresh Debian, use it and remove it
-	@scripts/check-package.sh
+	@scripts/release/check-package.sh
 
 dist: ## make the source archive for PGXN
-	@scripts/dist.sh
+	@scripts/release/dist.sh
 
 check-dist: setup dist ## build and install that archive with PGXN's client
-	@scripts/check-dist.sh
+	@scripts/release/check-dist.sh
 
 check-publish: setup ## check whether the client can be published
-	@scripts/check-publish.sh
+	@scripts/release/check-publish.sh
 
 sbom: ## write the software bill of materials
-	@scripts/sbom.sh
+	@scripts/release/sbom.sh
 
 deny: ## check licences, sources and known advisories of the dependencies
-	@scripts/deny.sh
+	@scripts/release/deny.sh
 
 # Names of older versions.
 
@@ -117,4 +127,4 @@ clippy doc: setup
 soak: fuzz
 
 clean: ## remove everything that was built
-	@scripts/clean.sh
+	@. scripts/lib/common.sh && rm -rf "$$open_dir" && cargo clean

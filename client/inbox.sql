@@ -36,11 +36,9 @@ BEGIN
 CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
 LANGUAGE sql RETURN '0.5.0';
 COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
-
 -- A session can only switch its notifications off. All other settings are in the table inbox_setting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
 LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequential_inbox.notify', true) = 'off' THEN 'off' END;
-
 -- The tables of the inbox.
 --
 -- Two rows hold the state of a message: its claim, and its record in sequenced_message.
@@ -432,28 +430,6 @@ COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not co
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
 COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
--- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key there would
--- detect that, but raises 23505 during REINDEX CONCURRENTLY.
-
--- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
---
--- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it while it plans
--- the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unique_key(claims regclass) RETURNS boolean
-LANGUAGE plpgsql IMMUTABLE AS $$
-BEGIN
-    IF EXISTS (
-        SELECT FROM pg_index i
-        WHERE i.indrelid = claims AND i.indisunique AND i.indisvalid AND i.indpred IS NULL
-          AND i.indnkeyatts = 2 AND ARRAY[i.indkey[0], i.indkey[1]] @> '{1,2}')
-    THEN
-        RETURN true;
-    END IF;
-    RAISE object_not_in_prerequisite_state USING
-        MESSAGE = format('claim table %s has no unique key', claims),
-        DETAIL = 'The inbox cannot detect duplicates without it.',
-        HINT = 'Add the primary key again.';
-END $$;
 -- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
 --
 -- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never

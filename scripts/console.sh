@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
 # What `make console` runs: the console, on a throwaway server with a shop that has stuck orders.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 load_setup
 cargo build --quiet --package sequential-inbox-console
 
-# shellcheck source=scripts/on-server.sh
-. "$(dirname "$0")/on-server.sh"
+. scripts/lib/on-server.sh
 
 createdb shop
 on_database shop --output=/dev/null --file=client/inbox.sql --file=console/example.sql

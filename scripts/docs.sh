@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds the documentation as a book with mdBook, which it installs into target/tools if it is missing (some minutes).
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 
 for tool in mdbook@0.5.4 mdbook-mermaid@0.17.1; do
     have "${tool%@*}" || cargo install --locked --quiet --root "$target/tools" "$tool"

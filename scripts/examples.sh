@@ -9,11 +9,10 @@
 #
 # Drivers come from PyPI, npm and Debian.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+. scripts/lib/packages.sh
 
 # An example is killed after this many seconds.
 patience=120
@@ -89,8 +88,7 @@ if [ -z "${PGHOST:-}" ]; then
     done
 fi
 
-# shellcheck source=scripts/on-server.sh
-. "$(dirname "$0")/on-server.sh"
+. scripts/lib/on-server.sh
 
 # migrate LANGUAGE: sends INBOX_SQL to PGDATABASE as a single string. Some drivers cut it at semicolons.
 migrate() {

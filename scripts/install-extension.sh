@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Builds the extension and installs it into the Postgres that setup.sh found.
+# Builds the extension and installs it into the Postgres that `make setup` found.
 #
 #     scripts/install-extension.sh release [FOLDER]    with optimisation
 #     scripts/install-extension.sh dev [FOLDER]        quick to build, for tests
 #
 # With a FOLDER, the files go there instead, under the paths that they have in the system.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 load_setup
 
 profile=${1:-release}
@@ -22,26 +22,15 @@ version=$(project_version)
 newest=$scripts/$extension--$version.sql
 rm -rf "$scripts"
 mkdir -p "$scripts"
-sed "s/@CARGO_VERSION@/$version/" "$extension.control" >"$scripts/$extension.control"
-{
-    echo 'SET LOCAL search_path TO pg_catalog, pg_temp;'
-    for file in $(sql_files); do
-        cat "$file"
-        # The library can only read UTF-8.
-        if [ "$file" = sql/extension/compiled.sql ]; then
-            echo "DO \$uncompiled\$ BEGIN IF getdatabaseencoding() <> 'UTF8' THEN"
-            cat sql/standalone/uncompiled.sql
-            echo 'END IF; END $uncompiled$;'
-        fi
-    done
-} >"$newest"
+scripts/assemble.sh "$extension.control" >"$scripts/$extension.control"
+scripts/assemble.sh sql/extension/installer.sql >"$newest"
 for script in sql/released/"$extension"--*.sql; do
     cp "$script" "$scripts"
     upgrade=(sql/move/owner-before.sql "$newest" sql/move/owner-after.sql)
     [[ $script != *--0.[12].0.sql ]] || upgrade=(sql/upgrade/before.sql "$newest" sql/upgrade/after.sql)
-    cat "${upgrade[@]}" >"$scripts/$(basename "$script" .sql)--$version.sql"
+    scripts/assemble.sh "${upgrade[@]}" >"$scripts/$(basename "$script" .sql)--$version.sql"
 done
-cat sql/move/to-extension.sql sql/move/owner-before.sql "$newest" sql/move/to-extension-after.sql sql/move/owner-after.sql \
+scripts/assemble.sh sql/move/{to-extension,owner-before}.sql "$newest" sql/move/{to-extension-after,owner-after}.sql \
     >"$scripts/$extension--unpackaged.sql"
 echo '-- Only the version changes.' >"$scripts/$extension--unpackaged--$version.sql"
 

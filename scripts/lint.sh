@@ -6,8 +6,8 @@
 #     scripts/lint.sh doc       documentation of the Rust code
 #     scripts/lint.sh scripts   shell, Python with its types, and JavaScript
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 load_setup
 
 case ${1:-} in
@@ -24,10 +24,9 @@ doc)
     cargo doc --no-deps "${other_crates[@]}"
     ;;
 scripts)
-    # shellcheck source=scripts/packages.sh
-    . scripts/packages.sh
+    . scripts/lib/packages.sh
     need_command shellcheck shellcheck
-    shellcheck --external-sources --severity=warning .ci/run scripts/*.sh
+    shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
     need_npm
     tools=$target/lint
     if [ ! -x "$tools/node_modules/.bin/oxlint" ]; then
@@ -38,7 +37,7 @@ scripts)
     fi
     # A consumer goes on after any error.
     "$tools/bin/ruff" check --quiet --no-cache --ignore BLE001 examples scripts
-    "$tools/bin/mypy" --strict --cache-dir "$tools/mypy" --python-executable "$tools/bin/python" examples/python/*.py scripts/*.py
+    "$tools/bin/mypy" --strict --cache-dir "$tools/mypy" --python-executable "$tools/bin/python" examples/python/*.py scripts/*/*.py
     "$tools/node_modules/.bin/oxlint" --deny-warnings examples console
     ;;
 *) fail "expected format, clippy, doc or scripts, not '${1:-}'" ;;

@@ -10,9 +10,12 @@
 # If INBOX_SQL names a file, such as client/inbox.sql, it is installed instead of the extension. Results and differences are
 # kept under target/, and differences are printed.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 load_setup
+
+# These tests are about the extension itself. All others run with both editions.
+extension_only="regress/extension regress/filter regress/grant regress/schema"
 
 kind=${1:-}
 case $kind in
@@ -41,8 +44,7 @@ if [ $# != 0 ]; then
 else
     for file in "$input"/$files; do
         name=$(basename "${file%.*}")
-        # Some tests are about the extension itself.
-        [ -n "${INBOX_SQL:-}" ] && ! grep -q INBOX_SQL "$file" && grep -Eq 'CREATE EXTENSION|extension_object|_inbox_filter' "$file" && continue
+        [[ -z ${INBOX_SQL:-} || " $extension_only " != *" $kind/$name "* ]] || continue
         [ "$name" = setup ] || tests+=("$name")
     done
 fi

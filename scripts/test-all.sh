@@ -2,8 +2,8 @@
 # Runs `make test` with each Postgres in pgrx.toml, or only with MAJORS="16 18". Prints a line for each, and keeps the
 # complete output in target/test-all/.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 
 unset PG_CONFIG
 

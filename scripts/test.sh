@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Runs checks and tests against the Postgres that setup.sh found, and goes on after a failure.
+# Runs checks and tests against the Postgres that `make setup` found, and goes on after a failure.
 #
 #     scripts/test.sh quick    format, lints, SQL and isolation tests: what to run after each change
 #     scripts/test.sh          everything
 #
 # A suite that runs no test counts as a failure, and so does a failed check. The last line counts all tests.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 load_setup
 
 logs=$target/test/$feature
@@ -78,15 +78,16 @@ other_checks() {
     suite "examples" scripts/examples.sh
     INBOX_SQL=client/inbox.sql suite "examples with inbox.sql" scripts/examples.sh
     EXAMPLES=tests/programs/0.3.0 suite "programs for version 0.3.0" scripts/examples.sh rust python
-    scripts/inbox-sql.sh "$logs/inbox.sql"
+    scripts/assemble.sh sql/standalone/installer.sql >"$logs/inbox.sql"
     run "make inbox.sql has nothing to do" diff "$logs/inbox.sql" client/inbox.sql
-    run "released scripts and symbols" scripts/check-released.sh
-    run "PL/pgSQL" scripts/check-plpgsql.sh
-    run "SQL in the documentation" scripts/check-docs-sql.sh
-    run "README, then tutorial" scripts/check-docs-sql.sh README.md+docs/tutorial.md
-    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check-docs-sql.sh README.md+docs/tutorial.md docs/sequences.md
-    run "reference and metrics" scripts/check-docs-reference.sh
-    run "links" scripts/check-docs-links.sh
+    run "released scripts and symbols" scripts/check/released.sh
+    # A lint of our source, so one major is enough. Debian has the tool for this one.
+    [ "$PG" != "$default_major" ] || run "PL/pgSQL" scripts/check/plpgsql.sh
+    run "SQL in the documentation" scripts/check/docs-sql.sh
+    run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
+    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/sequences.md
+    run "reference and metrics" scripts/check/docs-reference.sh
+    run "links" scripts/check/docs-links.sh
 }
 
 run "format" scripts/lint.sh format
@@ -101,8 +102,8 @@ else
     # Ctrl-C does not reach commands in the background.
     trap 'kill 0' INT
     {
-        run "PgBouncer and RabbitMQ" scripts/setup-brokers.sh
-        run "Chromium" scripts/setup-browser.sh
+        run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh
+        run "Chromium" scripts/setup/browser.sh
         run "cargo-pgrx" install_cargo_pgrx
     } &>"$logs/setup.txt" &
     run "compiling the tests" cargo test "${other_crates[@]}" --no-run

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Removes the extension from the Postgres that setup.sh has found. Run DROP EXTENSION in all databases first. Otherwise, the
+# Removes the extension from the Postgres that `make setup` has found. Run DROP EXTENSION in all databases first. Otherwise, the
 # tables stay, but the functions fail.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/lib/common.sh"
 load_setup
 
 as_root=()

@@ -641,7 +641,7 @@ fn everybody_can_use_it() {
     let axe = fs::read_to_string(target.join("axe/node_modules/axe-core/axe.min.js"));
     let check = format!(
         "{}; return axe.run().then(it => it.violations.map(it => [it.id, it.nodes.map(it => it.html)]))",
-        axe.expect("scripts/setup-browser.sh has installed axe-core")
+        axe.expect("scripts/setup/browser.sh has installed axe-core")
     );
     fs::create_dir_all(target.join("console")).unwrap();
     let create = "CREATE DATABASE shop TEMPLATE inbox_template";

@@ -4,10 +4,9 @@
 # The vulnerabilities come from a git repository. ADVISORIES can name a clone of it. If there is none and it cannot be
 # downloaded, the script skips this check and exits with 3.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 need_cargo_tool cargo-deny 0.20.2
 deny=(cargo deny --workspace --all-features)
 

@@ -2,11 +2,10 @@
 # Installs what the tests of the console need, if it is missing: Chromium, and axe-core, which checks whether everybody can
 # use a page.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
 
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+. scripts/lib/packages.sh
 
 have chromedriver || need_package Chromium chromium chromium-driver
 if [ ! -f "$target/axe/node_modules/axe-core/axe.min.js" ]; then

@@ -2,8 +2,8 @@
 # Checks the links of the documentation: each file and heading exists, each page in docs/ is in the table of contents, and
 # the Makefile has each target that a page names. Links to other sites are not checked.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
 
 without_code() { awk '/^ *```/ { is_code = !is_code; next } !is_code' "$1"; }
 

@@ -7,7 +7,7 @@ if [ -z "${PGHOST:-}" ]; then
     load_setup
     cargo build --quiet "${other_crates[@]}" --bin throwaway-cluster
     exec "$target/debug/throwaway-cluster" run --no-fsync \
-        ${cluster_options[@]+"${cluster_options[@]}"} -- "$root/scripts/$(basename "$0")" "$@"
+        ${cluster_options[@]+"${cluster_options[@]}"} -- "$this_script" "$@"
 fi
 
 if [ -f "$target/setup/$feature.env" ]; then

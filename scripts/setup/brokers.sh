@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
 # Installs PgBouncer and RabbitMQ if they are missing. The tests start their own processes of both.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
 
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+. scripts/lib/packages.sh
 
 PATH=$PATH:/usr/sbin
 need_command pgbouncer pgbouncer

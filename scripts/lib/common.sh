@@ -4,7 +4,8 @@
 
 set -euo pipefail
 
-root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+this_script=$(realpath -- "$0")
 cd "$root"
 
 # Some scripts read the output of other programs, which must be in English.
@@ -52,19 +53,16 @@ am_root() { [ "$(id -u)" = 0 ]; }
 have() { command -v "$1" >/dev/null 2>&1; }
 sudo_works() { have sudo && sudo -n true 2>/dev/null; }
 
-# Reads what setup.sh has found.
+# Reads what `make setup` has found.
 load_setup() {
     PG_CONFIG='' pg_bindir='' pg_regress='' pg_isolation_regress='' install_with_sudo=''
-    [ -f "$target/setup/$feature.env" ] || fail "run scripts/setup.sh first"
+    [ -f "$target/setup/$feature.env" ] || fail "run make setup first"
     # shellcheck source=/dev/null
     . "$target/setup/$feature.env"
     export PG_CONFIG PGRX_PG_CONFIG_PATH=$PG_CONFIG
 }
 
 project_version() { sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml"; }
-
-# Prints the files of the install script in their order.
-sql_files() { cat "$root/sql/install-order.txt"; }
 
 # Prints the Markdown files of the project, except the book's table of contents.
 markdown_pages() {

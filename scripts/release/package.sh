@@ -4,14 +4,13 @@
 #
 # DEBFULLNAME and DEBEMAIL name the maintainer. The default is an address that does not exist.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 load_setup
 
 [ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] ||
-    fail "the package needs the paths of Debian's Postgres $PG, but setup.sh has found $pg_bindir"
+    fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $pg_bindir"
 need_command dpkg-buildpackage dpkg-dev
 need_command dh debhelper
 
@@ -51,7 +50,7 @@ cp docs/*.md "$build/doc/docs/"
 cp CHANGELOG.md "$build/"
 cargo metadata --format-version 1 --no-default-features --features "$feature" \
     --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
-    scripts/third-party-licences.py "$extension" >"$build/doc/third-party-licences.txt"
+    scripts/release/third-party-licences.py "$extension" >"$build/doc/third-party-licences.txt"
 
 # There is no package for debugging information, because the release profile has none. Build dependencies are not checked,
 # because Debian does not know this cargo.

@@ -2,20 +2,19 @@
 # Runs the SQL of the documentation: each ```sql block, in the order of the page. Each page has a new database with the
 # extension. A block that must not run is marked ```text.
 #
-#     scripts/check-docs-sql.sh                    all pages
-#     scripts/check-docs-sql.sh docs/failures.md   some pages
-#     scripts/check-docs-sql.sh README.md+docs/tutorial.md      two pages in one database, one after the other
-#     INBOX_SQL=client/inbox.sql scripts/check-docs-sql.sh docs/tutorial.md     without the extension
+#     scripts/check/docs-sql.sh                    all pages
+#     scripts/check/docs-sql.sh docs/failures.md   some pages
+#     scripts/check/docs-sql.sh README.md+docs/tutorial.md      two pages in one database, one after the other
+#     INBOX_SQL=client/inbox.sql scripts/check/docs-sql.sh docs/tutorial.md     without the extension
 #
 # A statement can state its result behind the semicolon. Columns are separated by ` | `, rows by ` ; `.
 #
 #     SELECT inbox_claim('billing', 'evt-7');  -- => t
 #     SELECT inbox_claim(NULL, 'evt-7');       -- => ERROR 22004
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/on-server.sh
-. "$(dirname "$0")/on-server.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/on-server.sh
 
 pages=("$@")
 [ $# != 0 ] || mapfile -t pages < <(markdown_pages)

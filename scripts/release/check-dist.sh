@@ -2,10 +2,9 @@
 # Tests the archive of dist.sh with PGXN's client, which builds, installs, tests and removes the extension. `make test` does
 # not run this, because the extension is then missing.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 load_setup
 
 version=$(project_version)

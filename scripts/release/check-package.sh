@@ -5,10 +5,9 @@
 # debootstrap makes this Debian once, which takes some minutes. target/chroot/ keeps it as an archive. All processes in it
 # end with this script. Needs root, or a sudo that asks no password.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 load_setup
 
 name=postgresql-$PG-sequential-inbox
@@ -95,5 +94,5 @@ mkdir -p "$chroots"
 [ -f "$archive" ] || make_archive
 mkdir "$work"
 "${as_root[@]}" tar --extract --numeric-owner --directory="$work" --file="$archive"
-"${as_root[@]}" cp "$package" "$root/scripts/check-package-inside.sh" "$work/tmp/"
+"${as_root[@]}" cp "$package" "$root/scripts/release/check-package-inside.sh" "$work/tmp/"
 inside none /tmp/check-package-inside.sh "/tmp/$(basename "$package")" "$PG" "$(project_version)"

@@ -5,10 +5,9 @@
 # Errors in Postgres itself do not count, because a normal build has some that are harmless. Leaks are not checked here:
 # tests/operation/memory.rs watches how much memory a session takes.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 load_setup
 
 server_user=postgres

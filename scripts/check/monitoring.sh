@@ -2,14 +2,12 @@
 # Checks the files in monitoring/. Alerts and dashboard may only use metrics that inbox_metrics() returns. The tests of the
 # alerts must pass, and a role with monitor access must be able to run the queries of the exporter.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 # shellcheck disable=SC2034 # used by on-server.sh
 cluster_options=(--preload)
-# shellcheck source=scripts/on-server.sh
-. "$(dirname "$0")/on-server.sh"
+. scripts/lib/on-server.sh
 need_command promtool prometheus
 
 on_database postgres --output=/dev/null <<'SQL'

@@ -1,21 +1,16 @@
 #!/usr/bin/env bash
 # Checks all PL/pgSQL functions of the extension with plpgsql_check. Debian has it for its own Postgres only.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 load_setup
 
 if [ ! -f "$("$PG_CONFIG" --pkglibdir)/plpgsql_check.so" ]; then
-    package=postgresql-$PG-plpgsql-check
-    if [ "$pg_bindir" != "/usr/lib/postgresql/$PG/bin" ] || ! install_packages "$package"; then
-        say "skipped: $package is not installed"
-        exit 0
-    fi
+    [ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] || fail "plpgsql_check is not installed in the Postgres of $PG_CONFIG"
+    need_package plpgsql_check "postgresql-$PG-plpgsql-check"
 fi
-# shellcheck source=scripts/on-server.sh
-. "$(dirname "$0")/on-server.sh"
+. scripts/lib/on-server.sh
 
 # Implicit casts are wanted, and so these warnings are off.
 problems=$(on_database postgres --tuples-only --no-align --file=- <<'SQL'

@@ -3,12 +3,11 @@
 # functions of each access. Compares docs/metrics.md with inbox_metrics(): name, type and unit. The server is the one that
 # PGHOST, PGPORT and PGUSER (a superuser) name, or a new one. It must preload the library.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
 # shellcheck disable=SC2034 # used by on-server.sh
 cluster_options=(--preload)
-# shellcheck source=scripts/on-server.sh
-. "$(dirname "$0")/on-server.sh"
+. scripts/lib/on-server.sh
 
 database=reference_$$
 trap 'on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null' EXIT

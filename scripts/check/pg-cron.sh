@@ -2,10 +2,9 @@
 # Schedules the job in docs/retention.md (the ```sql pg_cron blocks) on a new server with pg_cron, and waits until it has
 # run. Debian has pg_cron for its own Postgres only. Without pg_cron, this checks nothing.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 load_setup
 
 package=postgresql-$PG-cron
@@ -24,7 +23,7 @@ if [ -z "${PGHOST:-}" ]; then
     cargo build --quiet --package throwaway-cluster
     exec "$target/debug/throwaway-cluster" run --no-fsync --preload=pg_cron \
         --conf=cron.database_name=postgres --conf=cron.use_background_workers=on \
-        -- "$root/scripts/check-pg-cron.sh"
+        -- "$root/scripts/check/pg-cron.sh"
 fi
 
 PATH=$pg_bindir:$PATH

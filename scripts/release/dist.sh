@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 # Makes the source archive for PGXN from the last commit, in target/package/.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 
 version=$(git show HEAD:META.json | sed -n 's/^  "version": "\(.*\)",$/\1/p')
 [ -n "$version" ] || fail "META.json is not committed, or has no version"

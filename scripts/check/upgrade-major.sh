@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # Tests pg_upgrade from Postgres PG to Postgres TO, which is 18 by default. Installs the extension into both.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
 
 to=${TO:-18}
 [ "$PG" -lt "$to" ] || fail "PG=$PG is not older than TO=$to"
 
 for major in "$to" "$PG"; do
-    PG=$major scripts/setup.sh
+    PG=$major scripts/setup/postgres.sh
     PG=$major scripts/install-extension.sh dev
 done
 
-# pg_config_of MAJOR: prints the pg_config that setup.sh has found.
+# pg_config_of MAJOR: prints the pg_config that `make setup` has found.
 pg_config_of() {
     (
         feature=pg$1

@@ -2,8 +2,8 @@
 # Checks that released scripts have not changed, and that the library still has all C functions that they name (G13). An
 # older extension needs them until somebody upgrades it.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
 load_setup
 
 (cd sql/released && sha256sum --check --quiet SHA256SUMS) ||

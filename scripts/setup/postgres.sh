@@ -3,10 +3,9 @@
 # libclang and a C compiler. Writes what it found to target/setup/. As root, or with a sudo that asks no password, it
 # installs missing packages with apt. Otherwise it names them and fails.
 
-# shellcheck source=scripts/common.sh
-. "$(dirname "$0")/common.sh"
-# shellcheck source=scripts/packages.sh
-. "$(dirname "$0")/packages.sh"
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/packages.sh
 
 # The user that runs the server for root, because Postgres refuses to run as root.
 server_user=postgres

@@ -1,0 +1,4 @@
+-- Operators and types come from pg_catalog, whatever the schema of the extension contains.
+SET LOCAL search_path TO pg_catalog, pg_temp;
+
+@include sql/extension.list
