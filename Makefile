@@ -63,7 +63,7 @@ chaos: install ## kill consumers, sessions, servers and brokers (DURATION=second
 bench: install ## compare the speed with hand-written SQL (ARGS="--only claims")
 	@$(with_postgres) cargo run --quiet --release --package sequential-inbox-bench -- $${ARGS:-}
 
-examples: install ## run the consumers in five languages
+examples: install ## run every example through the conformance suite
 	@scripts/examples.sh
 
 inbox.sql: ## make client/inbox.sql from sql/

@@ -1,10 +1,12 @@
 -- sequential_inbox 0.5.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
--- It installs the inbox into the current schema, without an extension and without superuser rights. Running a newer file
--- again upgrades an installation and keeps all data. docs/managed.md explains the rest.
+-- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one that
+-- SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
+-- docs/managed.md explains the rest.
 DO $install$
 DECLARE
-    home         text := quote_ident(current_schema());
+    home         text := quote_ident(coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
+    others       text;
     installed    text;
     search_path  text := current_setting('search_path');
     min_messages text := current_setting('client_min_messages');
@@ -12,12 +14,14 @@ DECLARE
 BEGIN
     IF home IS NULL OR translate(home, '''$' || chr(92), '') <> home THEN
         RAISE invalid_schema_name USING
-            MESSAGE = 'the inbox needs a current schema whose name has no quote, dollar sign or backslash',
-            HINT = 'Create a schema and select it with SET search_path.';
+            MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign or backslash',
+            HINT = 'Choose one with SET inbox_install.schema = ''inbox''.';
     ELSIF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox') THEN
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
             HINT = 'Use the extension. It contains everything that this file installs.';
+    ELSIF to_regnamespace(home) IS NULL THEN
+        EXECUTE 'CREATE SCHEMA ' || home;
     ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
         EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
         IF string_to_array(installed, '.')::integer[] > string_to_array('0.5.0', '.')::integer[] THEN
@@ -29,13 +33,361 @@ BEGIN
     END IF;
 
     PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
+    SELECT string_agg(c.relnamespace::regnamespace::text, ', ' ORDER BY c.oid) INTO others
+    FROM pg_class c WHERE c.relname = 'inbox_claim_ring';
+    IF others IS NOT NULL AND to_regclass(home || '.inbox_claim_ring') IS NULL THEN
+        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', home, others USING
+            DETAIL = 'Inboxes do not share their claims.',
+            HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema before you run this file.';
+    END IF;
+
     PERFORM set_config('client_min_messages', 'warning', true);
     -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an error shows it.
-    FOREACH statement IN ARRAY regexp_split_to_array(replace($script$
+    -- This file has no question mark, because some drivers take each one for a parameter.
+    FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
+
+-- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares with this.
+DO $$
+BEGIN
+    PERFORM set_config('inbox_install.snapshot', coalesce(jsonb_agg(o), '[]')::text, true)
+    FROM (
+        SELECT p.tableoid, p.oid, p.proname, NULL::name, p.proowner, p.proacl::text
+        FROM pg_proc p WHERE p.pronamespace = '@extschema@'::regnamespace
+        UNION ALL
+        SELECT c.tableoid, c.oid, c.relname, a.name, c.relowner, a.acl::text
+        FROM pg_class c
+        CROSS JOIN LATERAL (
+            SELECT NULL::name, c.relacl
+            UNION ALL
+            SELECT t.attname, t.attacl FROM pg_attribute t WHERE t.attrelid = c.oid AND t.attnum > 0) AS a (name, acl)
+        WHERE c.relnamespace = '@extschema@'::regnamespace AND c.relkind IN ('r', 'v', 'S')
+    ) AS o (catalog, id, name, column_name, owner, acl);
+END $$;
+
+-- Every function and procedure of the inbox. tests/install fails if this list and the catalog differ.
+--
+--     access     who may call it. An operator may call those of consumers and monitors too, and "any" stands for all three.
+--     edition    where it exists. "uncompiled" is inbox.sql, and the extension in a database that is not in UTF-8.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_functions() RETURNS TABLE (signature text, audience text, access text, edition text)
+LANGUAGE sql IMMUTABLE AS $$
+SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
+    ('public', 'any', 'both', ARRAY[
+        'inbox_lookup(text, text)',
+        'inbox_lookup(text, uuid)']),
+    ('public', 'consumer', 'both', ARRAY[
+        'inbox_annotate(text, text, jsonb)',
+        'inbox_annotate(text, uuid, jsonb)',
+        'inbox_claim(text, text)',
+        'inbox_claim(text, text, bigint)',
+        'inbox_claim(text, uuid)',
+        'inbox_claim(text, uuid, bigint)',
+        'inbox_claim_batch(text, text[])',
+        'inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint)',
+        'inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint)',
+        'inbox_fail_message(bigint, text, interval)',
+        'inbox_next(bigint, text[])',
+        'inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_sequence(text, text)',
+        'inbox_sequence(text, uuid)',
+        'inbox_try_claim(text, text)',
+        'inbox_try_claim(text, text, bigint)',
+        'inbox_try_claim(text, uuid)',
+        'inbox_try_claim(text, uuid, bigint)']),
+    ('public', 'monitor', 'both', ARRAY[
+        'inbox_check()']),
+    ('public', 'monitor', 'extension', ARRAY[
+        'inbox_metrics()',
+        'inbox_stat_counters(boolean)',
+        'inbox_status()']),
+    ('public', 'operator', 'both', ARRAY[
+        'inbox_close(bigint)',
+        'inbox_declare_sequence(text, interval, jsonb, text, text, timestamp with time zone, interval)',
+        'inbox_drop_sequence(text)',
+        'inbox_force(bigint)',
+        'inbox_force_all(bigint)',
+        'inbox_housekeeping(integer)',
+        'inbox_release(text, text)',
+        'inbox_release(text, uuid)',
+        'inbox_retry(bigint)',
+        'inbox_skip(bigint)',
+        'inbox_skip_gap(bigint)']),
+    ('public', 'owner', 'both', ARRAY[
+        'inbox_grant(name, text)',
+        'inbox_reset()']),
+    ('public', 'owner', 'extension', ARRAY[
+        'inbox_stat_reset(boolean)']),
+    ('public', 'owner', 'standalone', ARRAY[
+        'inbox_version()']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_advance(sequence_instance, bigint)',
+        '_inbox_check_content(bytea, bytea, jsonb)',
+        '_inbox_check_context(text)',
+        '_inbox_check_key(text, text, text, text)',
+        '_inbox_check_limit(text, bigint, bigint, text)',
+        '_inbox_check_position(text, bigint)',
+        '_inbox_check_text(text, text, integer)',
+        '_inbox_claim_batch(text, text[])',
+        '_inbox_claim_plain(text, text)',
+        '_inbox_claim_sequenced(text, text, bigint)',
+        '_inbox_claim_stored(sequenced_message)',
+        '_inbox_condition_holds(jsonb, jsonb)',
+        '_inbox_count(text, text, text)',
+        '_inbox_count_many(text, text, text, bigint)',
+        '_inbox_decide(sequence_instance, text, text, bigint, jsonb, text[], timestamp with time zone)',
+        '_inbox_default_settings()',
+        '_inbox_delete_claim(text, text, bigint)',
+        '_inbox_delete_plain_claim(text, text, boolean)',
+        '_inbox_end_of_line(bigint)',
+        '_inbox_end_of_run(bigint[], bigint)',
+        '_inbox_enter_ring()',
+        '_inbox_fail(text, text, sequence_instance, bigint, text, interval, bytea, bytea, jsonb)',
+        '_inbox_find_packed(text, text[])',
+        '_inbox_first_in_line(bigint)',
+        '_inbox_hand_out(sequence_instance)',
+        '_inbox_hand_out_plain(bigint)',
+        '_inbox_has_line(bigint, timestamp with time zone)',
+        '_inbox_hash(uuid, text, text)',
+        '_inbox_insert_claim(text, text, bigint)',
+        '_inbox_insert_plain_claim(text, text)',
+        '_inbox_insert_plain_claims(text, text[])',
+        '_inbox_is_complete(sequence_instance)',
+        '_inbox_is_full(inbox_claim_ring)',
+        '_inbox_is_own_claim(text, text, bigint)',
+        '_inbox_is_own_write(xid)',
+        '_inbox_is_packed(text, text)',
+        '_inbox_is_stored(text, text)',
+        '_inbox_is_stream(text, text[])',
+        '_inbox_is_valid_key(text, text)',
+        '_inbox_keep_claim(text, text, integer)',
+        '_inbox_keep_streams(integer)',
+        '_inbox_lock_context(text, text, text)',
+        '_inbox_lock_contexts(text, text, bigint)',
+        '_inbox_lock_given_instance(bigint)',
+        '_inbox_lock_instance(bigint)',
+        '_inbox_lock_instance_of(bigint)',
+        '_inbox_lock_line(text, text)',
+        '_inbox_lock_plain_claim(text, text)',
+        '_inbox_mark_processed(text, text, bigint)',
+        '_inbox_mark_ready(bigint, bigint[])',
+        '_inbox_may_be_complete(bigint, text)',
+        '_inbox_missing_types(bigint, jsonb, text[])',
+        '_inbox_move_line(bigint)',
+        '_inbox_next_rotation(inbox_claim_ring)',
+        '_inbox_page(bytea, bigint)',
+        '_inbox_passed_types(bigint, text[])',
+        '_inbox_position_conflict(sequence_instance, text, text, bigint)',
+        '_inbox_processed_types(bigint, text[])',
+        '_inbox_raise_bad_messages(text)',
+        '_inbox_raise_invalid(text, text, text)',
+        '_inbox_raise_no_instance(bigint)',
+        '_inbox_raise_processed_here(text)',
+        '_inbox_raise_undeclared(text, text)',
+        '_inbox_read_page(integer, bigint)',
+        '_inbox_read_parameter(text)',
+        '_inbox_read_ring()',
+        '_inbox_read_setting(text)',
+        '_inbox_ready_runs()',
+        '_inbox_receive_by_arrival(text, text, text, text, boolean, bytea, bytea, jsonb)',
+        '_inbox_release_successors(sequence_instance, bigint)',
+        '_inbox_release_waiting(sequence_instance)',
+        '_inbox_reopen(sequence_instance)',
+        '_inbox_replace_setting()',
+        '_inbox_requeue(sequence_instance, sequenced_message)',
+        '_inbox_requeue_due(sequence_instance)',
+        '_inbox_resolve_failure(text, text, bigint)',
+        '_inbox_return_packed(text, text, bigint)',
+        '_inbox_ring_has(text, text)',
+        '_inbox_ring_name(text, bigint)',
+        '_inbox_set_lock_timeout(text)',
+        '_inbox_shorten(text)',
+        '_inbox_store_failure(text, text, bigint, bigint, boolean, integer, text, timestamp with time zone, bytea, bytea, jsonb)',
+        '_inbox_store_message(text, text, sequence_instance, bigint, text, bytea, bytea, jsonb)',
+        '_inbox_stores(bigint, text)',
+        '_inbox_suspects()',
+        '_inbox_sweep(text[])',
+        '_inbox_try_requeue(sequence_instance, sequenced_message)',
+        '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
+        '_inbox_waits_for(bigint, text[])']),
+    ('internal', 'any', 'extension', ARRAY[
+        '_inbox_has_unique_key(regclass)',
+        '_inbox_message_has_passed(bigint)',
+        '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
+    ('internal', 'any', 'uncompiled', ARRAY[
+        '_inbox_try_claim(text, text, bigint)']),
+    ('internal', 'operator', 'both', ARRAY[
+        '_inbox_check_order(sequence_message_type[])',
+        '_inbox_empty_tables()',
+        '_inbox_end_instance(bigint, text, boolean, text)',
+        '_inbox_free_run(boolean)',
+        '_inbox_merge_runs(integer)',
+        '_inbox_old_runs()',
+        '_inbox_pack(integer)',
+        '_inbox_pack_claims(inbox_claim_ring, integer)',
+        '_inbox_predecessors(jsonb, text)',
+        '_inbox_read_type(text, jsonb)',
+        '_inbox_read_types(text, jsonb)',
+        '_inbox_refuse_to_strand(sequence_type, sequence_type)',
+        '_inbox_removable_instances(bigint[], integer)',
+        '_inbox_remove_dead_letters(integer)',
+        '_inbox_remove_kept_claims(integer)',
+        '_inbox_require_read_committed()',
+        '_inbox_write_filter()',
+        '_inbox_write_pages(integer, bigint, bytea[])']),
+    ('internal', 'operator', 'extension', ARRAY[
+        '_inbox_note_worker_error(text)',
+        '_inbox_work()']),
+    ('internal', 'owner', 'both', ARRAY[
+        '_inbox_close_new_objects()',
+        '_inbox_drop_internals(oid[])',
+        '_inbox_former_accesses()',
+        '_inbox_former_grants()',
+        '_inbox_former_objects()',
+        '_inbox_functions()',
+        '_inbox_grant_again(text, text)',
+        '_inbox_grant_statement(oid, text, text, boolean)',
+        '_inbox_grantee(oid)',
+        '_inbox_grants()',
+        '_inbox_installed_internals()',
+        '_inbox_missing_grants()',
+        '_inbox_objects()',
+        '_inbox_privileges(text)',
+        '_inbox_read_lasting_parameter(text)',
+        '_inbox_relation_privileges()',
+        '_inbox_relations()',
+        '_inbox_schema()',
+        '_inbox_warn_of_default_privileges()']),
+    ('internal', 'owner', 'extension', ARRAY[
+        '_inbox_run_outside_script(cstring)'])
+) AS l (audience, access, edition, signatures)
+$$;
+
+-- Every table, view and sequence of the inbox, and the privileges on them. tests/install fails if one is missing.
+
+-- inbox_reset() empties the tables that hold "state". A view holds "nothing", and a sequence "ids".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name text, edition text, holds text)
+LANGUAGE sql IMMUTABLE AS $$
+SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
+    ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
+    ('both', 'state', '{sequence_instance, sequenced_message, sequential_inbox_idempotence}'),
+    ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
+    ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
+    ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
+    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
+    ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_packed, _inbox_plain_claim}'),
+    ('extension', 'state', '{_inbox_filter, inbox_worker_status}'),
+    ('extension', 'nothing', '{buffered_message, inbox_settings, inbox_stat}')
+) AS l (edition, holds, names)
+$$;
+
+-- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege if its
+-- relation or column is new. If a version adds a privilege on an older relation, added_with names an object of that version.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_relation_privileges()
+RETURNS TABLE (access text, privilege text, name text, column_name text, added_with text)
+LANGUAGE sql IMMUTABLE AS $$
+WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19)))
+SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
+    ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
+        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
+        _inbox_plain_claim}', NULL),
+    ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
+    ('any', 'SELECT', (TABLE packed), NULL),
+
+    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status}', NULL),
+
+    ('consumer', 'SELECT', '{buffered_message}', NULL),
+    ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
+    ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
+    ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
+    ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
+
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run}', NULL),
+    ('operator', 'DELETE', '{sequence_instance}', NULL),
+    ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
+    ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
+    ('operator', 'INSERT TRUNCATE', (TABLE packed), NULL),
+    ('operator', 'SELECT INSERT TRUNCATE', '{_inbox_filter}', NULL)
+) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege), unnest(l.names) AS n (name)
+UNION ALL
+SELECT 'consumer', 'UPDATE', 'sequence_type', 'declared_at', 'inbox_check'     -- for FOR SHARE
+UNION ALL     -- everything but payloads, keys and headers
+SELECT 'monitor', 'SELECT', 'sequenced_message', unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
+    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at}'::text[]), NULL
+$$;
+
+-- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left alone.
+
+-- The name of the schema only appears in front of a dot, where the documented way to rename it finds it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_schema() RETURNS regnamespace
+LANGUAGE sql STABLE AS $$
+    SELECT p.pronamespace::regnamespace FROM pg_proc p WHERE p.oid = to_regprocedure('@extschema@._inbox_schema()')
+$$;
+
+-- "kind" and "identity" are what ALTER and DROP expect, and "target" is what GRANT expects.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_objects()
+RETURNS TABLE (catalog oid, id oid, name name, kind text, identity text, target text, owner oid, acl aclitem[],
+    edition text, access text, is_internal boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT p.tableoid, p.oid, p.proname, k.kind, p.oid::regprocedure::text, format('%s %s', k.kind, p.oid::regprocedure),
+        p.proowner, p.proacl, f.edition, f.access, f.audience = 'internal'
+    FROM @extschema@._inbox_functions() f
+    JOIN pg_proc p ON p.proname = split_part(f.signature, '(', 1)::name AND p.pronamespace = (SELECT @extschema@._inbox_schema())
+        AND f.signature = format('%s(%s)', p.proname, replace(oidvectortypes(p.proargtypes), '@extschema@.', ''))
+    CROSS JOIN LATERAL (SELECT CASE p.prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END) AS k (kind)
+    UNION ALL
+    SELECT c.tableoid, c.oid, c.relname, CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END,
+        c.oid::regclass::text, CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || c.oid::regclass::text,
+        c.relowner, c.relacl, r.edition, NULL, false
+    FROM @extschema@._inbox_relations() r
+    JOIN pg_class c ON c.relname = r.name::name AND c.relnamespace = (SELECT @extschema@._inbox_schema())
+        AND c.relkind::text = CASE r.holds WHEN 'nothing' THEN 'v' WHEN 'ids' THEN 'S' ELSE 'r' END
+    WHERE r.edition = 'both' OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
+$$;
+
+-- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored without any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_installed_internals() RETURNS SETOF regprocedure
+LANGUAGE sql STABLE AS $$
+    SELECT p.oid::regprocedure FROM pg_proc p
+    WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_'
+      AND (obj_description(p.oid, 'pg_proc') = 'internal' OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
+$$;
+
+-- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this, so an
+-- internal function can change in any way. It also ends with this, when the views and triggers have let go of the rest.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    unused text;
+BEGIN
+    keep := keep || ARRAY['@extschema@._inbox_functions()', '@extschema@._inbox_relations()',
+        '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
+        '@extschema@._inbox_installed_internals()', '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
+    LOOP
+        SELECT string_agg(f.id::text, ', ') INTO unused
+        FROM @extschema@._inbox_installed_internals() AS f (id)
+        WHERE f.id <> ALL (keep)
+          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = f.id);
+        EXIT WHEN unused IS NULL;
+        EXECUTE 'DROP ROUTINE ' || unused;
+    END LOOP;
+END $$;
+
+-- The same version may run again while consumers work, so it only replaces its functions.
+DO $$
+BEGIN
+    IF to_regprocedure('@extschema@.inbox_version()') IS NULL THEN
+        RETURN;
+    ELSIF @extschema@.inbox_version() <> '0.5.0' THEN
+        PERFORM @extschema@._inbox_drop_internals(keep => '{}');
+    END IF;
+END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
 LANGUAGE sql RETURN '0.5.0';
 COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
+
 -- A session can only switch its notifications off. All other settings are in the table inbox_setting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
 LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequential_inbox.notify', true) = 'off' THEN 'off' END;
@@ -3524,7 +3876,7 @@ ALTER TABLE @extschema@.inbox_setting ADD CONSTRAINT inbox_setting_is_valid CHEC
     WHEN 'claim_retention' THEN value::interval BETWEEN '0' AND '1000 years'
     WHEN 'dead_letter_retention' THEN value::interval BETWEEN '0' AND '1000 years'
     WHEN 'claim_table_size' THEN pg_size_bytes(value) >= 0
-    WHEN 'rotation_lock_timeout' THEN value ~ '^[0-9]+ ?(ms|s|min)$' AND value::interval BETWEEN '1 ms' AND '1 min'
+    WHEN 'rotation_lock_timeout' THEN value ~ '^[0-9]+ {0,1}(ms|s|min)$' AND value::interval BETWEEN '1 ms' AND '1 min'
     WHEN 'notify' THEN value::boolean IS NOT NULL
     ELSE false
 END) NOT VALID;
@@ -3546,6 +3898,27 @@ BEGIN
     RETURN setting;
 END $$;
 
+-- Returns a parameter without what only this connection has set, because that must not become the value of everybody.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_lasting_parameter(name text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    parameter text := 'sequential_inbox.' || name;
+    lasting   text := @extschema@._inbox_read_parameter(name);     -- this loads the library, which defines the parameter
+    own       text := (SELECT s.setting FROM pg_settings s WHERE s.name = parameter AND s.source = 'session');
+BEGIN
+    IF own IS NOT NULL THEN
+        PERFORM set_config(parameter, NULL, true);
+        lasting := @extschema@._inbox_read_parameter(name);
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_settings s WHERE s.name = parameter AND s.source <> 'client') THEN
+        lasting := NULL;
+    END IF;
+    IF own IS NOT NULL THEN
+        PERFORM set_config(parameter, own, true);
+    END IF;
+    RETURN lasting;
+END $$;
+
 -- Citus cannot insert them with one statement.
 DO $$
 DECLARE
@@ -3553,17 +3926,28 @@ DECLARE
 BEGIN
     FOR setting IN SELECT * FROM @extschema@._inbox_default_settings() LOOP
         IF NOT EXISTS (SELECT FROM @extschema@.inbox_setting s WHERE s.name = setting.name) THEN
+            setting.value := coalesce(@extschema@._inbox_read_lasting_parameter(setting.name), setting.value);
             INSERT INTO @extschema@.inbox_setting (name, value, description)
-            VALUES (setting.name, coalesce(@extschema@._inbox_read_parameter(setting.name), setting.value), setting.description);
+            VALUES (setting.name, setting.value, setting.description);
         END IF;
     END LOOP;
 END $$;
 
--- A dump is restored into a table that already has these rows. So a new row replaces the old one.
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a statement with
+-- ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by EXECUTE, nothing is replaced.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    statements text;
 BEGIN
-    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    GET DIAGNOSTICS statements = PG_CONTEXT;
+    statements := statements || current_query();
+    IF statements IS NULL     -- a subscription
+        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'     -- a dump sets both
+        OR statements ~* 'inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
+    THEN
+        DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    END IF;
     RETURN NEW;
 END $$;
 DO $$
@@ -3919,69 +4303,36 @@ BEGIN ATOMIC
         message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
 END;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+-- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
+    IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE') THEN
+        RAISE insufficient_privilege USING
+            MESSAGE = 'only the owner of the inbox can reset it',
+            DETAIL = 'A reset deletes all claims and stored messages.',
+            HINT = 'In tests, connect as the role that has installed the inbox.';
+    END IF;
+    EXECUTE (
+        SELECT 'TRUNCATE ' || string_agg(to_regclass('@extschema@.' || r.name)::text, ', ')
+        FROM @extschema@._inbox_relations() r WHERE r.holds = 'state');
+    INSERT INTO @extschema@.inbox_claim_ring (generation, sealed_at, oldest_sealed_at) VALUES (0, '-infinity', '-infinity');
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_reset() IS
+    'for tests: forgets all claims, messages and sequence instances, and keeps declarations, settings and privileges';
+
 -- Access. The functions run with the privileges of their caller, and PUBLIC has none.
 
--- Returns what an access consists of, as GRANT and REVOKE expect it. There are no backslashes, because their meaning depends on
--- standard_conforming_strings.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text) RETURNS SETOF text
-LANGUAGE plpgsql AS $$
-DECLARE
-    functions text[];
-BEGIN
-    IF access = 'monitor' THEN
-        functions := '{inbox_lookup, inbox_check, inbox_metrics, inbox_stat_counters, inbox_status}';
-        -- Everything but payloads, keys and headers.
-        RETURN QUERY VALUES
-            ('SELECT ON @extschema@.inbox_claims, @extschema@.inbox_dead_letters, @extschema@.inbox_sequences,
-                @extschema@.inbox_messages, @extschema@.inbox_setting, @extschema@._inbox_plain_claim, @extschema@.sequence_type,
-                @extschema@.sequence_message_type, @extschema@.sequence_instance,
-                @extschema@.sequential_inbox_idempotence, @extschema@.inbox_claim_ring,
-                @extschema@.inbox_claim_0, @extschema@.inbox_claim_1, @extschema@.inbox_claim_2,
-                @extschema@.inbox_claim_run, @extschema@.inbox_claim_returned, @extschema@.inbox_claim_kept'),
-            ('SELECT (id, message_type, idempotence_id, sequence_instance_id, position, state, rejected, attempts,
-                last_error, errors, next_attempt_at, created_at, state_changed_at) ON @extschema@.sequenced_message');
-    ELSIF access = 'consumer' THEN
-        functions := '{inbox_lookup, inbox_claim, inbox_try_claim, inbox_claim_batch, inbox_annotate, inbox_sequence,
-            inbox_receive, inbox_next, inbox_fail, inbox_fail_message}';
-        RETURN QUERY VALUES
-            ('SELECT ON @extschema@.inbox_claims, @extschema@.inbox_setting, @extschema@._inbox_plain_claim,
-                @extschema@.inbox_claim_run, @extschema@.sequence_type, @extschema@.sequence_message_type'),
-            ('UPDATE (declared_at) ON @extschema@.sequence_type'),     -- for FOR SHARE
-            ('SELECT, UPDATE ON @extschema@.inbox_claim_ring'),        -- for LOCK TABLE
-            ('SELECT, INSERT, UPDATE ON @extschema@.sequence_instance'),
-            ('SELECT, INSERT, UPDATE, DELETE ON @extschema@.sequential_inbox_idempotence, @extschema@.sequenced_message,
-                @extschema@.inbox_claim_0, @extschema@.inbox_claim_1, @extschema@.inbox_claim_2,
-                @extschema@.inbox_claim_kept, @extschema@.inbox_claim_returned');
-    ELSE
-        functions := '{inbox_declare_sequence, inbox_drop_sequence, inbox_release, inbox_retry, inbox_force, inbox_force_all,
-            inbox_skip, inbox_skip_gap, inbox_close, inbox_housekeeping}';
-        RETURN QUERY
-            SELECT @extschema@._inbox_privileges('monitor')
-            UNION ALL SELECT @extschema@._inbox_privileges('consumer')
-            UNION ALL VALUES
-                ('INSERT, UPDATE, DELETE ON @extschema@.sequence_type, @extschema@.sequence_message_type'),
-                ('DELETE ON @extschema@.sequence_instance'),
-                ('INSERT, DELETE ON @extschema@.inbox_claim_ring'),
-                ('INSERT, UPDATE, DELETE ON @extschema@.inbox_claim_run'),
-                ('TRUNCATE ON @extschema@.inbox_claim_0, @extschema@.inbox_claim_1, @extschema@.inbox_claim_2');
-    END IF;
-    RETURN QUERY
-        SELECT format('SELECT%s ON @extschema@.inbox_packed_%s', CASE access WHEN 'operator' THEN ', INSERT, TRUNCATE' END, i)
-        FROM generate_series(0, 19) AS i;
-
-    -- These exist with the compiled library only.
-    RETURN QUERY SELECT format('SELECT%s ON %s', CASE access WHEN 'operator' THEN ', INSERT, TRUNCATE' END, c.oid::regclass)
-    FROM pg_class c
-    WHERE c.relnamespace = '@extschema@'::regnamespace AND (
-        access = 'consumer' AND c.relname = 'buffered_message'
-        OR access = 'operator' AND c.relname = '_inbox_filter'
-        OR access = 'monitor' AND c.relname IN ('inbox_settings', 'inbox_stat', 'inbox_worker_status'));
-    -- Some internal functions are for declarations, housekeeping and operators only.
-    RETURN QUERY SELECT format('EXECUTE ON FUNCTION %s', p.oid::regprocedure)
-    FROM pg_proc p
-    WHERE p.pronamespace = '@extschema@'::regnamespace AND (p.proname = ANY (functions) OR p.proname ^@ '_inbox_' AND (
-        access = 'operator' OR p.proname !~ '^_inbox_(read_type|predecessors|check_order|refuse_to|require|end_instance|remov|empty|pack|merge|write|free|old_runs|work|note|priv|grant|access)'));
-END $$;
+-- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text) RETURNS TABLE (privilege text, target text, added_with text)
+LANGUAGE sql STABLE AS $$
+    SELECT concat(coalesce(r.privilege, 'EXECUTE'), ' (' || quote_ident(r.column_name) || ')'), o.target,
+        coalesce(r.added_with, concat(o.name, '.' || r.column_name))
+    FROM @extschema@._inbox_objects() o
+    LEFT JOIN @extschema@._inbox_relation_privileges() r ON r.name = o.name AND o.catalog = 'pg_class'::regclass
+    WHERE coalesce(o.access, r.access) IN ($1, 'any') OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
+$$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -4003,88 +4354,211 @@ BEGIN
         SELECT FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
         WHERE p.oid = '@extschema@.inbox_skip(bigint)'::regprocedure AND a.grantee = role AND a.grantee <> p.proowner)
     THEN
-        FOREACH privilege IN ARRAY ARRAY(SELECT @extschema@._inbox_privileges('operator')) LOOP
+        FOREACH privilege IN ARRAY ARRAY(SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges('operator') p) LOOP
             EXECUTE format('REVOKE %s FROM %s', privilege, role);
         END LOOP;
+        RAISE NOTICE 'role % is now a %, and no longer an operator', role, access USING
+            HINT = 'The access ''operator'' includes the other two. Grant it again to undo this.';
     END IF;
-    FOREACH privilege IN ARRAY ARRAY(SELECT @extschema@._inbox_privileges(access)) LOOP
+    FOREACH privilege IN ARRAY ARRAY(SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
         EXECUTE format('GRANT %s TO %s', privilege, role);
     END LOOP;
     -- Everybody can use the schema public. A grant on it would outlive the inbox and prevent DROP ROLE.
-    IF NOT has_schema_privilege(role_name, '@extschema@'::regnamespace, 'USAGE') THEN
-        EXECUTE format('GRANT USAGE ON SCHEMA %s TO %s', '@extschema@', role);
+    IF NOT has_schema_privilege(role_name, @extschema@._inbox_schema(), 'USAGE') THEN
+        EXECUTE format('GRANT USAGE ON SCHEMA %s TO %s', @extschema@._inbox_schema(), role);
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
 
--- No function is for PUBLIC, and each one has a comment. Each session plans each statement once, and never plans to read a
--- whole table: a table that is small now can be large in a minute. The schema may contain other functions. Only
--- those of this script were created in the same transaction as inbox_grant().
+-- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
+
+-- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script has dropped.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_objects()
+RETURNS TABLE (catalog oid, id oid, name name, column_name name, owner oid, acl aclitem[])
+LANGUAGE sql STABLE AS $$
+    SELECT s.catalog, s.id, s.name, s.column_name, s.owner, nullif(s.acl, '{}')::aclitem[]
+    FROM jsonb_to_recordset(current_setting('inbox_install.snapshot')::jsonb)
+        AS s (catalog oid, id oid, name name, column_name name, owner oid, acl text)
+    WHERE (s.catalog, s.id) IN (SELECT o.catalog, o.id FROM @extschema@._inbox_objects() o)
+       OR pg_describe_object(s.catalog, s.id, 0) IS NULL
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_grants()
+RETURNS TABLE (grantee oid, privilege text, name name, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT a.grantee, a.privilege_type, o.name, a.is_grantable
+    FROM @extschema@._inbox_former_objects() o CROSS JOIN aclexplode(o.acl) AS a
+    WHERE a.grantee <> o.owner AND o.column_name IS NULL
+$$;
+
+-- Which access each role had. Three privileges of every version show it, so a single extra grant does not.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses() RETURNS TABLE (grantee oid, access text, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT g.grantee, m.access, bool_and(g.is_grantable)
+    FROM (VALUES
+        ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
+        ('consumer', 'INSERT', '{inbox_claim_0}'),
+        ('consumer', 'INSERT', '{sequenced_message}'),
+        ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
+        ('monitor', 'SELECT', '{inbox_dead_letters}'),
+        ('monitor', 'SELECT', '{inbox_sequences}'),
+        ('operator', 'EXECUTE', '{inbox_retry}'),
+        ('operator', 'EXECUTE', '{inbox_housekeeping}'),
+        ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
+    JOIN @extschema@._inbox_former_grants() g ON g.privilege = m.privilege AND g.name = ANY (m.any_of)
+    GROUP BY g.grantee, m.access
+    HAVING count(DISTINCT m.any_of) = 3
+$$;
+
+-- What others than the owner may do now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grants()
+RETURNS TABLE (grantee oid, privilege text, target text, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT a.grantee, concat(a.privilege_type, ' (' || quote_ident(l.column_name) || ')'), o.target, a.is_grantable
+    FROM @extschema@._inbox_objects() o
+    CROSS JOIN LATERAL (
+        SELECT NULL::name, coalesce(o.acl, CASE o.catalog WHEN 'pg_proc'::regclass THEN acldefault('f', o.owner) END)
+        UNION ALL
+        SELECT t.attname, t.attacl FROM pg_attribute t
+        WHERE o.catalog = 'pg_class'::regclass AND t.attrelid = o.id AND NOT t.attisdropped) AS l (column_name, acl)
+    CROSS JOIN aclexplode(l.acl) AS a
+    WHERE a.grantee <> o.owner
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grantee(id oid) RETURNS text
+LANGUAGE sql STABLE RETURN CASE id WHEN 0 THEN 'PUBLIC' ELSE id::regrole::text END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(grantee oid, privilege text, target text, is_grantable boolean)
+RETURNS text
+LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
+    privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
+
+-- The GRANT statements that extend the rights of each role to what this script has created.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
+LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
+    WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
+    had AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_grants()),
+    had_access AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_accesses()),
+    object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
+    -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
+    known (name) AS (SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    -- A role that could run internal functions needs those behind each public function that it may call.
+    caller AS (
+        SELECT h.grantee, o.access, bool_and(h.is_grantable) AS is_grantable
+        FROM had h JOIN object o ON o.name = h.name AND NOT o.is_internal AND h.privilege = 'EXECUTE'
+        WHERE h.grantee IN (SELECT i.grantee FROM had i JOIN object n ON n.name = i.name AND n.is_internal
+            UNION SELECT a.grantee FROM had_access a)
+        GROUP BY h.grantee, o.access)
+    SELECT @extschema@._inbox_grant_statement(m.grantee, m.privilege, m.target, m.is_grantable)
+    FROM (
+        -- An object that was created again, or a new overload, has the privileges that its name had.
+        SELECT h.grantee, h.privilege, o.target, h.is_grantable
+        FROM had h JOIN object o ON o.name = h.name
+        WHERE (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM former f)
+        UNION
+        SELECT a.grantee, p.privilege, p.target, a.is_grantable
+        FROM had_access a CROSS JOIN @extschema@._inbox_privileges(a.access) p
+        WHERE p.added_with NOT IN (SELECT k.name FROM known k)
+        UNION
+        SELECT c.grantee, 'EXECUTE', o.target, c.is_grantable
+        FROM caller c JOIN object o ON o.is_internal AND o.access IN (c.access, 'any')
+        EXCEPT
+        SELECT * FROM @extschema@._inbox_grants()) AS m
+$$;
+
+-- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default privileges say.
+-- So is a function that was restored without its privileges.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    statement text;
+BEGIN
+    FOR statement IN
+        SELECT format('REVOKE ALL ON %s FROM %s', g.target, string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
+        FROM @extschema@._inbox_grants() g
+        WHERE @extschema@._inbox_grantee(g.grantee) IN ('PUBLIC', 'anon', 'authenticated') AND g.target IN (
+            SELECT o.target FROM @extschema@._inbox_objects() o
+            WHERE o.acl IS NULL AND o.catalog = 'pg_proc'::regclass
+               OR (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
+        GROUP BY g.target
+    LOOP
+        EXECUTE statement;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_default_privileges() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    roles text;
+BEGIN
+    SELECT string_agg(r.name, ', ' ORDER BY r.name) INTO roles
+    FROM (
+        SELECT @extschema@._inbox_grantee(a.grantee)
+        FROM pg_default_acl d CROSS JOIN aclexplode(d.defaclacl) AS a
+        WHERE d.defaclnamespace IN (0, @extschema@._inbox_schema()) AND d.defaclobjtype IN ('r', 'f', 'S')
+          AND d.defaclrole IN (SELECT o.owner FROM @extschema@._inbox_objects() o)
+        INTERSECT
+        SELECT @extschema@._inbox_grantee(g.grantee) FROM @extschema@._inbox_grants() g
+        WHERE g.target IN (SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal)) AS r (name);
+    IF roles IS NOT NULL THEN
+        RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
+            DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
+            HINT = 'If that is not intended, revoke their privileges as docs/security.md describes.';
+    END IF;
+END $$;
+
+-- Applies the list of functions, and drops the internal functions of older versions that are not on it.
+--
+-- A function with a SET clause is an entry point. Each session plans each of its statements once, and never plans to read a whole
+-- table: a table that is small now can be large in a minute.
 DO $$
 DECLARE
-    target record;
+    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message needs do
+    -- without "jit = off", because a setting takes time, too. They read few rows.
+    frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
+        _inbox_resolve_failure, _inbox_try_claim, inbox_receive, inbox_try_claim}';
+    listed   record;
 BEGIN
-    FOR target IN
-        SELECT p.oid::regprocedure AS name, p.proconfig IS NOT NULL AS is_called_by_users,
-            obj_description(p.oid, 'pg_proc') IS NULL AS is_internal, p.proname ~ 'claim|receive|resolve' AS is_frequent,
-            has_function_privilege('public', p.oid, 'EXECUTE') AS is_new
-        FROM pg_proc p
-        WHERE p.pronamespace = '@extschema@'::regnamespace AND p.proname ~ '^_?inbox_'
-          AND p.xmin = (SELECT o.xmin FROM pg_proc o WHERE o.oid = '@extschema@.inbox_grant(name, text)'::regprocedure)
+    FOR listed IN
+        SELECT o.*, p.proconfig IS NOT NULL AS is_entry_point
+        FROM @extschema@._inbox_objects() o JOIN pg_proc p ON (p.tableoid, p.oid) = (o.catalog, o.id)
     LOOP
-        -- In an upgrade, each change of a function's privileges would also turn those of the roles into initial ones, which
-        -- pg_dump leaves out. So this only changes new functions.
-        IF target.is_new THEN
-            EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', target.name);
-        END IF;
-        IF target.is_called_by_users THEN
-            EXECUTE format('ALTER FUNCTION %s SET plan_cache_mode TO force_generic_plan', target.name);
-            EXECUTE format('ALTER FUNCTION %s SET enable_seqscan TO off', target.name);
-            -- Postgres would compile a statement at each call if it may find many rows. The functions that every message needs do
-            -- without this setting, because it takes time, too. They read few rows.
-            IF NOT target.is_frequent THEN
-                EXECUTE format('ALTER FUNCTION %s SET jit TO off', target.name);
+        IF listed.is_entry_point THEN
+            EXECUTE format('ALTER %s SET plan_cache_mode TO force_generic_plan', listed.target);
+            EXECUTE format('ALTER %s SET enable_seqscan TO off', listed.target);
+            IF listed.name <> ALL (frequent) THEN
+                EXECUTE format('ALTER %s SET jit TO off', listed.target);
             END IF;
         END IF;
-        IF target.is_internal THEN
-            EXECUTE format('COMMENT ON FUNCTION %s IS %L', target.name, 'internal');
+        IF listed.is_internal THEN
+            EXECUTE format('COMMENT ON %s IS %L', listed.target, 'internal');
         END IF;
     END LOOP;
+    PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
 END $$;
 
--- Returns which access each role has. Two objects of every version show it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_accesses() RETURNS TABLE (role name, access text)
-LANGUAGE sql STABLE AS $$
-    SELECT r.rolname, v.access
-    FROM (
-        SELECT p.proname AS name, p.proowner AS owner, p.proacl AS privileges
-        FROM pg_proc p WHERE p.pronamespace = '@extschema@'::regnamespace
-        UNION ALL
-        SELECT c.relname, c.relowner, c.relacl
-        FROM pg_class c WHERE c.relnamespace = '@extschema@'::regnamespace) AS o
-    JOIN (VALUES ('consumer', 'inbox_claim'), ('consumer', 'inbox_sequence'), ('monitor', 'inbox_lookup'),
-        ('monitor', 'inbox_dead_letters'), ('operator', 'inbox_retry'), ('operator', 'inbox_housekeeping')) AS v (access, name)
-        ON v.name = o.name
-    CROSS JOIN aclexplode(o.privileges) AS a
-    JOIN pg_roles r ON r.oid = a.grantee
-    WHERE a.grantee <> o.owner
-    GROUP BY r.rolname, v.access
-    HAVING count(DISTINCT o.name) = 2
-    ORDER BY r.rolname, v.access     -- an operator has all three, and the last call counts
-$$;
-REVOKE ALL ON FUNCTION @extschema@._inbox_accesses() FROM PUBLIC;
-COMMENT ON FUNCTION @extschema@._inbox_accesses IS 'internal';
-
--- In an upgrade, roles need privileges on new objects.
+-- If a superuser or a member of the owner's role upgrades the inbox, the new objects belong to the owner too.
 DO $$
 DECLARE
-    had record;
+    statement text;
 BEGIN
-    FOR had IN SELECT * FROM @extschema@._inbox_accesses() LOOP
-        PERFORM @extschema@._inbox_grant_again(had.role, had.access);
+    FOREACH statement IN ARRAY ARRAY(
+        SELECT format('ALTER %s %s OWNER TO %s', o.kind, o.identity, c.relowner::regrole)
+        FROM @extschema@._inbox_objects() o
+        JOIN pg_class c ON c.oid = '@extschema@.sequenced_message'::regclass AND c.relowner <> o.owner
+        WHERE o.kind <> 'SEQUENCE'     -- it follows its table
+          AND (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
+    LOOP
+        EXECUTE statement;
     END LOOP;
+    PERFORM @extschema@._inbox_close_new_objects();
+    FOREACH statement IN ARRAY ARRAY(SELECT @extschema@._inbox_missing_grants()) LOOP
+        EXECUTE statement;
+    END LOOP;
+    PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
-$script$, '@extschema@', home), replace('; *(--[^~]*)?~+(?=--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)))
+$script$, '@extschema@', home), replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
+        chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP
         EXECUTE statement;
     END LOOP;

@@ -16,22 +16,19 @@ built=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")/lib$exten
 heading "building the extension ($profile) for Postgres $PG"
 cargo build --lib --profile "$profile" "${extension_crate[@]}"
 
-# An upgrade runs the install script. Before 0.3.0, the tables were different.
 scripts=$target/scripts
 version=$(project_version)
-newest=$scripts/$extension--$version.sql
 rm -rf "$scripts"
 mkdir -p "$scripts"
 scripts/assemble.sh "$extension.control" >"$scripts/$extension.control"
-scripts/assemble.sh sql/extension/installer.sql >"$newest"
+scripts/assemble.sh sql/extension/installer.sql >"$scripts/$extension--$version.sql"
 for script in sql/released/"$extension"--*.sql; do
     cp "$script" "$scripts"
-    upgrade=(sql/move/owner-before.sql "$newest" sql/move/owner-after.sql)
-    [[ $script != *--0.[12].0.sql ]] || upgrade=(sql/upgrade/before.sql "$newest" sql/upgrade/after.sql)
-    scripts/assemble.sh "${upgrade[@]}" >"$scripts/$(basename "$script" .sql)--$version.sql"
+    upgrade=sql/upgrade/from-0.3.sql
+    [[ $script != *--0.[12].0.sql ]] || upgrade=sql/upgrade/from-0.1.sql
+    scripts/assemble.sh "$upgrade" >"$scripts/$(basename "$script" .sql)--$version.sql"
 done
-scripts/assemble.sh sql/move/{to-extension,owner-before}.sql "$newest" sql/move/{to-extension-after,owner-after}.sql \
-    >"$scripts/$extension--unpackaged.sql"
+scripts/assemble.sh sql/move/to-extension.sql >"$scripts/$extension--unpackaged.sql"
 echo '-- Only the version changes.' >"$scripts/$extension--unpackaged--$version.sql"
 
 as_root=()
@@ -41,4 +38,4 @@ script_folder=$destination$("$PG_CONFIG" --sharedir)/extension
 mkdir -p "$library_folder" "$script_folder"
 ${as_root[@]+"${as_root[@]}"} install -m 755 "$built" "$library_folder/$extension.so"
 ${as_root[@]+"${as_root[@]}"} install -m 644 "$scripts"/* "$script_folder/"
-say "installed $extension $version"
+say "installed $extension $version for $("$PG_CONFIG" --version) in $library_folder"

@@ -5,14 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use inbox_test_support::{Database, inbox::Session};
-
-const INBOX_SQL: &str = include_str!("../client/inbox.sql");
-const RELEASED_INBOX_SQL: [&str; 2] = [
-    include_str!("../sql/released/inbox--0.3.0.sql"),
-    include_str!("../sql/released/inbox--0.4.0.sql"),
-];
-const RELEASED: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+use inbox_test_support::{
+    Database,
+    inbox::Session,
+    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL},
+};
 
 /// All settings of released versions, with their types. `notify` was a bool: it still accepts the same values, and can be
 /// empty now.
@@ -25,23 +22,27 @@ const TARGETS: &str = "help setup install uninstall installcheck all demo consol
     examples inbox.sql docs clean check-monitoring check-pg-cron check-citus check-upgrade-major valgrind package
     check-package dist check-dist check-publish sbom deny soak fmt clippy doc";
 
-/// Promises that a later version does not keep: how their lines begin, and why.
-const EXCEPTIONS: [(&str, &str); 6] = [
-    (
-        "inbox_claim_ring.",
-        "the state of the ring, which inbox_settings shows",
-    ),
-    (
-        "sequence_instance.revision",
-        "nothing but the library of 0.2.0 used it",
-    ),
-    ("sequence_type.id ", "the name is the key"),
-    ("sequence_type.version ", "declared_at shows changes"),
-    (
-        "sequence_message_type.",
-        "the declaration is in sequence_type.messages",
-    ),
-    ("sequenced_message.forced", "a forced message is READY"),
+/// The columns of 0.1.0 and 0.2.0 that later versions do not have.
+const EXCEPTIONS: &[&str] = &[
+    // The view inbox_settings shows the state of the ring.
+    "inbox_claim_ring.singleton",
+    "inbox_claim_ring.current_table",
+    "inbox_claim_ring.current_since",
+    "inbox_claim_ring.rotations",
+    "inbox_claim_ring.sealed_at_0",
+    "inbox_claim_ring.sealed_at_1",
+    "inbox_claim_ring.sealed_at_2",
+    // Nothing but the library used it.
+    "sequence_instance.revision",
+    // The name is the key, and declared_at shows changes.
+    "sequence_type.id",
+    "sequence_type.version",
+    // The declaration is in sequence_type.messages.
+    "sequence_message_type.ordinal",
+    "sequence_message_type.optional",
+    "sequence_message_type.final",
+    // A forced message is READY.
+    "sequenced_message.forced",
 ];
 
 /// Returns a line for each function, argument, default, result column, view, table, column and metric.
@@ -61,7 +62,7 @@ fn install(sql: &str) -> (Database, Session) {
 
 /// Returns the promises that are neither kept nor exceptions.
 fn broken(old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {
-    let is_exception = |line: &&String| EXCEPTIONS.iter().any(|(start, _)| line.starts_with(start));
+    let is_exception = |line: &&String| EXCEPTIONS.contains(&line.split(' ').next().unwrap());
     let missing = old.difference(new).filter(|line| !is_exception(line));
     missing.cloned().collect()
 }
@@ -93,16 +94,23 @@ fn g13_nothing_of_a_released_inbox_sql_is_gone() {
 }
 
 #[test]
-fn g13_a_dropped_function_and_a_renamed_argument_are_found() {
+fn g13_a_dropped_function_and_renamed_arguments_and_columns_are_found() {
     let (_database, mut session) = install(INBOX_SQL);
     let old = promises(&mut session);
     session.run(
         "DROP FUNCTION inbox_annotate(text, text, jsonb) CASCADE;
-         DROP FUNCTION inbox_skip;
+         ALTER TABLE sequence_message_type RENAME predecessors TO earlier;
+         ALTER TABLE inbox_claim_ring RENAME sealed_at TO closed_at;
+         DROP FUNCTION inbox_skip, inbox_check;
          CREATE FUNCTION inbox_skip(id bigint, resolve boolean DEFAULT false) RETURNS boolean RETURN true",
     );
     let broken = broken(&old, &promises(&mut session)).join("\n");
     assert!(broken.contains("inbox_annotate(consumer text"), "{broken}");
+    assert!(
+        broken.contains("sequence_message_type.predecessors"),
+        "{broken}"
+    );
+    assert!(broken.contains("inbox_claim_ring.sealed_at"), "{broken}");
     assert!(broken.contains("inbox_skip(message_id bigint"), "{broken}");
 }
 

@@ -10,16 +10,9 @@ use inbox_test_support::{
     Database,
     filled::{CONSUMER_ROLE, contents, fill, goes_on},
     inbox::{Session, server_error},
+    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL, grant},
     retention::{claim, try_claim},
 };
-
-const RELEASED: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
-
-const INBOX_SQL: &str = include_str!("../client/inbox.sql");
-const RELEASED_INBOX_SQL: [&str; 2] = [
-    include_str!("../sql/released/inbox--0.3.0.sql"),
-    include_str!("../sql/released/inbox--0.4.0.sql"),
-];
 
 /// Creates [`CONSUMER_ROLE`]. Several tests do so at the same time.
 const CREATE_ROLE: &str = "DO $$ BEGIN CREATE ROLE inbox_consumer;
@@ -95,11 +88,10 @@ fn g13_g14_an_upgrade_keeps_every_message() {
         database.execute(CREATE_ROLE);
         match released {
             "0.1.0" | "0.2.0" => database.execute(include_str!("upgrade/filled.sql")),
-            _ => {
-                fill(&mut Session::new(&database));
-                database.execute("SELECT inbox_grant('pg_monitor', 'monitor')");
-            }
+            _ => fill(&mut Session::new(&database)),
         }
+        database.execute(&grant(released, CONSUMER_ROLE, "consumer"));
+        database.execute(&grant(released, "pg_monitor", "monitor"));
         database.execute(
             "CREATE FUNCTION trap(text, text) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RAISE ''trapped''; END';
              CREATE OPERATOR = (LEFTARG = text, RIGHTARG = text, FUNCTION = trap);

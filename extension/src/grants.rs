@@ -1,14 +1,32 @@
 //! Grants privileges while a script upgrades the extension.
 
+use std::ffi::CStr;
+
 use pgrx::pg_sys::BuiltinOid::TEXTOID;
 use pgrx::prelude::*;
 
 use crate::spi::{Db, Statement, value};
 
-/// `_inbox_grant_again(role, access)`
-///
 /// While a script creates or upgrades an extension, Postgres saves each changed privilege as an initial one, and `pg_dump`
 /// leaves initial privileges out.
+fn outside_script<T>(run: impl FnOnce() -> T) -> T {
+    // SAFETY: a backend has one thread. After an error, Postgres resets this itself.
+    unsafe {
+        let is_in_script = pg_sys::creating_extension;
+        pg_sys::creating_extension = false;
+        let result = run();
+        pg_sys::creating_extension = is_in_script;
+        result
+    }
+}
+
+/// `_inbox_run_outside_script(statement)`. The text is not decoded, so this works with every encoding.
+#[pg_extern(sql = false)]
+fn inbox_run_outside_script_5(statement: &CStr) -> Result<(), spi::Error> {
+    outside_script(|| Spi::connect_mut(|client| client.update(statement, None, &[]).map(drop)))
+}
+
+/// `_inbox_grant_again(role, access)` of 0.4.0
 #[pg_extern(sql = false)]
 fn inbox_grant_again_4(role: &str, access: &str, call: pg_sys::FunctionCallInfo) {
     static GRANT: Statement = Statement::new(
@@ -16,11 +34,5 @@ fn inbox_grant_again_4(role: &str, access: &str, call: pg_sys::FunctionCallInfo)
         &[TEXTOID, TEXTOID],
     );
     let db = Db::connect(call);
-    // SAFETY: a backend has one thread. After an error, Postgres resets this itself.
-    unsafe {
-        let is_in_script = pg_sys::creating_extension;
-        pg_sys::creating_extension = false;
-        db.execute(&GRANT, &[value(role), value(access)]);
-        pg_sys::creating_extension = is_in_script;
-    }
+    outside_script(|| db.execute(&GRANT, &[value(role), value(access)]));
 }

@@ -17,7 +17,7 @@ say "$(wc -l <sql/released/SHA256SUMS) released scripts are unchanged"
 library=$("$PG_CONFIG" --pkglibdir)/$extension.so
 [ -e "$library" ] || fail "$library is missing: run make install"
 # Postgres looks for a second symbol of each function, pg_finfo_…
-wanted=$(sed -n "s/.*'MODULE_PATHNAME', '\([a-z0-9_]*\)'.*/\1\npg_finfo_\1/p" sql/released/*.sql sql/extension/compiled.sql sql/extension/statistics.sql | sort -u)
+wanted=$(sed -n "s/.*'MODULE_PATHNAME', '\([a-z0-9_]*\)'.*/\1\npg_finfo_\1/p" sql/released/*.sql sql/extension/*.sql | sort -u)
 # Postgres starts the background workers by these names.
 wanted+=$'\nsequential_inbox_launcher_main\nsequential_inbox_worker_main'
 missing=$(comm -23 <(sort -u <<<"$wanted") <(nm --dynamic --defined-only "$library" | awk '{ print $NF }' | sort -u))

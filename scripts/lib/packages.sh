@@ -33,6 +33,9 @@ install_packages() (
         if [ -e "/etc/init.d/$package" ]; then
             ${sudo[@]+"${sudo[@]}"} update-rc.d "$package" disable
         fi
+        if have systemctl && [ -e "/lib/systemd/system/$package.service" ]; then
+            ${sudo[@]+"${sudo[@]}"} systemctl disable "$package"
+        fi
     done
 )
 

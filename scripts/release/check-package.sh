@@ -7,6 +7,7 @@
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
+# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 load_setup
 

@@ -3,6 +3,7 @@
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
+# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
 version=$(git show HEAD:META.json | sed -n 's/^  "version": "\(.*\)",$/\1/p')

@@ -4,6 +4,7 @@
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
+# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 need_cargo_tool cargo-cyclonedx 0.5.9
 

@@ -29,7 +29,7 @@ ALTER TABLE @extschema@.inbox_setting ADD CONSTRAINT inbox_setting_is_valid CHEC
     WHEN 'claim_retention' THEN value::interval BETWEEN '0' AND '1000 years'
     WHEN 'dead_letter_retention' THEN value::interval BETWEEN '0' AND '1000 years'
     WHEN 'claim_table_size' THEN pg_size_bytes(value) >= 0
-    WHEN 'rotation_lock_timeout' THEN value ~ '^[0-9]+ ?(ms|s|min)$' AND value::interval BETWEEN '1 ms' AND '1 min'
+    WHEN 'rotation_lock_timeout' THEN value ~ '^[0-9]+ {0,1}(ms|s|min)$' AND value::interval BETWEEN '1 ms' AND '1 min'
     WHEN 'notify' THEN value::boolean IS NOT NULL
     ELSE false
 END) NOT VALID;
@@ -51,6 +51,27 @@ BEGIN
     RETURN setting;
 END $$;
 
+-- Returns a parameter without what only this connection has set, because that must not become the value of everybody.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_lasting_parameter(name text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    parameter text := 'sequential_inbox.' || name;
+    lasting   text := @extschema@._inbox_read_parameter(name);     -- this loads the library, which defines the parameter
+    own       text := (SELECT s.setting FROM pg_settings s WHERE s.name = parameter AND s.source = 'session');
+BEGIN
+    IF own IS NOT NULL THEN
+        PERFORM set_config(parameter, NULL, true);
+        lasting := @extschema@._inbox_read_parameter(name);
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_settings s WHERE s.name = parameter AND s.source <> 'client') THEN
+        lasting := NULL;
+    END IF;
+    IF own IS NOT NULL THEN
+        PERFORM set_config(parameter, own, true);
+    END IF;
+    RETURN lasting;
+END $$;
+
 -- Citus cannot insert them with one statement.
 DO $$
 DECLARE
@@ -58,17 +79,28 @@ DECLARE
 BEGIN
     FOR setting IN SELECT * FROM @extschema@._inbox_default_settings() LOOP
         IF NOT EXISTS (SELECT FROM @extschema@.inbox_setting s WHERE s.name = setting.name) THEN
+            setting.value := coalesce(@extschema@._inbox_read_lasting_parameter(setting.name), setting.value);
             INSERT INTO @extschema@.inbox_setting (name, value, description)
-            VALUES (setting.name, coalesce(@extschema@._inbox_read_parameter(setting.name), setting.value), setting.description);
+            VALUES (setting.name, setting.value, setting.description);
         END IF;
     END LOOP;
 END $$;
 
--- A dump is restored into a table that already has these rows. So a new row replaces the old one.
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a statement with
+-- ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by EXECUTE, nothing is replaced.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    statements text;
 BEGIN
-    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    GET DIAGNOSTICS statements = PG_CONTEXT;
+    statements := statements || current_query();
+    IF statements IS NULL     -- a subscription
+        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'     -- a dump sets both
+        OR statements ~* 'inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
+    THEN
+        DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    END IF;
     RETURN NEW;
 END $$;
 DO $$

@@ -2,28 +2,31 @@
 -- before any service uses the inbox again.
 DO $$
 DECLARE
+    home     regnamespace := (SELECT e.extnamespace FROM pg_extension e WHERE e.extname = 'sequential_inbox');
+    old_path text := current_setting('search_path');
     object   record;
-    leftover text[] := '{}';
+    leftover text[];
 BEGIN
+    PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
     PERFORM set_config('client_min_messages', 'warning', true);
+    ALTER EXTENSION sequential_inbox UPDATE;     -- older versions do not list their objects
     -- Parameters of the server do not apply any more.
-    EXECUTE format('UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_parameter(s.name), s.value)', e.extnamespace::regnamespace)
-    FROM pg_extension e WHERE e.extname = 'sequential_inbox';
+    EXECUTE format('UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_lasting_parameter(s.name), s.value)', home);
+    EXECUTE format($q$SELECT array_agg(o.kind || ' IF EXISTS ' || o.identity) FROM %s._inbox_objects() o WHERE o.edition = 'extension'$q$, home)
+    INTO leftover;
     FOR object IN
         SELECT i.type, i.identity
         FROM pg_depend d
         JOIN pg_extension e ON e.oid = d.refobjid AND e.extname = 'sequential_inbox'
         CROSS JOIN LATERAL pg_identify_object(d.classid, d.objid, d.objsubid) AS i
         WHERE d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e'
-          AND i.type IN ('function', 'table', 'view', 'sequence', 'type')
+          AND i.type IN ('function', 'procedure', 'table', 'view', 'sequence', 'type')
     LOOP
         EXECUTE format('ALTER EXTENSION sequential_inbox DROP %s %s', object.type, object.identity);
-        IF object.identity ~ '\minbox_(stat|settings|metrics|worker)|_inbox_(filter|work|note_worker_error)\M' THEN
-            leftover := leftover || format('DROP %s IF EXISTS %s CASCADE', object.type, object.identity);
-        END IF;
     END LOOP;
     DROP EXTENSION sequential_inbox;
     FOR i IN 1 .. cardinality(leftover) LOOP
-        EXECUTE leftover[i];
+        EXECUTE format('DROP %s CASCADE', leftover[i]);
     END LOOP;
+    PERFORM set_config('search_path', old_path, true);
 END $$;

@@ -1,6 +1,5 @@
 -- Superusers, such as the background worker, use the inbox. So it must belong to one, and nobody else can have added code to
 -- its tables. This matters for an inbox that comes from inbox.sql, also if an older version has moved it to the extension.
-SET LOCAL search_path TO pg_catalog, pg_temp;
 DO $$
 DECLARE
     members  oid[] := ARRAY(
@@ -8,13 +7,15 @@ DECLARE
         WHERE d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e');
     owned    record;
     obstacle text;
+    former   regrole := (SELECT p.proowner FROM pg_proc p WHERE p.oid = '@extschema@.inbox_grant(name, text)'::regprocedure);
 BEGIN
-    IF (SELECT r.rolsuper FROM pg_proc p JOIN pg_roles r ON r.oid = p.proowner
-        WHERE p.oid = '@extschema@.inbox_grant(name, text)'::regprocedure)
+    IF (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = former)
         AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extversion = 'unpackaged')
     THEN
+        PERFORM set_config('inbox_install.taken_from', '', true);
         RETURN;
     END IF;
+    PERFORM set_config('inbox_install.taken_from', former::text, true);     -- for owner-after.sql
 
     -- The functions follow when they are replaced.
     FOR owned IN
@@ -28,6 +29,8 @@ BEGIN
     IF (SELECT n.nspowner <> 'pg_database_owner'::regrole FROM pg_namespace n WHERE n.oid = '@extschema@'::regnamespace) THEN
         ALTER SCHEMA @extschema@ OWNER TO CURRENT_USER;
     END IF;
+    -- The install script creates our own triggers again.
+    DROP TRIGGER IF EXISTS inbox_setting_replace ON @extschema@.inbox_setting;
 
     WITH part (class, object, code) AS (
         SELECT 'pg_class'::regclass, c.oid, NULL FROM pg_class c WHERE c.oid = ANY (members) AND c.relkind = 'r'

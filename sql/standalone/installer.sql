@@ -1,10 +1,12 @@
 -- sequential_inbox @CARGO_VERSION@ as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
--- It installs the inbox into the current schema, without an extension and without superuser rights. Running a newer file
--- again upgrades an installation and keeps all data. docs/managed.md explains the rest.
+-- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one that
+-- SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
+-- docs/managed.md explains the rest.
 DO $install$
 DECLARE
-    home         text := quote_ident(current_schema());
+    home         text := quote_ident(coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
+    others       text;
     installed    text;
     search_path  text := current_setting('search_path');
     min_messages text := current_setting('client_min_messages');
@@ -12,12 +14,14 @@ DECLARE
 BEGIN
     IF home IS NULL OR translate(home, '''$' || chr(92), '') <> home THEN
         RAISE invalid_schema_name USING
-            MESSAGE = 'the inbox needs a current schema whose name has no quote, dollar sign or backslash',
-            HINT = 'Create a schema and select it with SET search_path.';
+            MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign or backslash',
+            HINT = 'Choose one with SET inbox_install.schema = ''inbox''.';
     ELSIF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox') THEN
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
             HINT = 'Use the extension. It contains everything that this file installs.';
+    ELSIF to_regnamespace(home) IS NULL THEN
+        EXECUTE 'CREATE SCHEMA ' || home;
     ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
         EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
         IF string_to_array(installed, '.')::integer[] > string_to_array('@CARGO_VERSION@', '.')::integer[] THEN
@@ -29,12 +33,25 @@ BEGIN
     END IF;
 
     PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
+    SELECT string_agg(c.relnamespace::regnamespace::text, ', ' ORDER BY c.oid) INTO others
+    FROM pg_class c WHERE c.relname = 'inbox_claim_ring';
+    IF others IS NOT NULL AND to_regclass(home || '.inbox_claim_ring') IS NULL THEN
+        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', home, others USING
+            DETAIL = 'Inboxes do not share their claims.',
+            HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema before you run this file.';
+    END IF;
+
     PERFORM set_config('client_min_messages', 'warning', true);
     -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an error shows it.
-    FOREACH statement IN ARRAY regexp_split_to_array(replace($script$
+    -- This file has no question mark, because some drivers take each one for a parameter.
+    FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
 
+@include sql/install/snapshot.sql
+@include sql/install/inventory.list
 @include sql/standalone.list
-$script$, '@extschema@', home), replace('; *(--[^~]*)?~+(?=--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)))
+@include sql/standalone/access.sql
+$script$, '@extschema@', home), replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
+        chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP
         EXECUTE statement;
     END LOOP;

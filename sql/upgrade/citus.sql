@@ -4,7 +4,7 @@
 --
 -- Citus only distributes a table that a statement of its own creates or moves. So the new tables come from another schema.
 \set ON_ERROR_STOP on
-SET client_min_messages = warning;
+SET client_min_messages = error;     -- the second inbox is intended
 CREATE SCHEMA inbox_upgrade;
 SET search_path = inbox_upgrade;
 SET citus.enable_ddl_propagation = off;
@@ -16,5 +16,6 @@ WHERE n.relnamespace = 'inbox_upgrade'::regnamespace AND n.relkind = 'r' AND NOT
     SELECT FROM pg_class o JOIN pg_namespace s ON s.oid = o.relnamespace WHERE s.nspname = :'schema' AND o.relname = n.relname)
 \gexec
 DROP SCHEMA inbox_upgrade CASCADE;
+SET client_min_messages = warning;
 SET search_path = :"schema";
 \ir ../../client/inbox.sql

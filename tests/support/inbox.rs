@@ -95,7 +95,7 @@ impl Session {
     #[track_caller]
     pub fn run(&mut self, sql: &str) {
         if let Err(error) = self.client.batch_execute(sql) {
-            panic!("{sql}: {error:?}");
+            panic!("{sql:.2000}: {error:?}");
         }
     }
 

@@ -7,6 +7,7 @@
 pub mod filled;
 pub mod inbox;
 pub mod pgbouncer;
+pub mod releases;
 pub mod retention;
 pub mod servers;
 
@@ -143,7 +144,9 @@ impl Database {
 
     /// Runs statements in a new session.
     pub fn execute(&self, sql: &str) {
-        self.observer().batch_execute(sql).expect(sql);
+        if let Err(error) = self.observer().batch_execute(sql) {
+            panic!("{sql:.2000}: {error:?}");
+        }
     }
 
     /// Returns the first column of a query with one row.

@@ -39,7 +39,3 @@ INSERT INTO buffered_message (message_id, payload, message_key, headers)
     SELECT id, CASE idempotence_id WHEN 'later' THEN '\x00ff' ELSE convert_to(idempotence_id, 'UTF8') END,
         CASE idempotence_id WHEN 'later' THEN '\x01'::bytea END, CASE idempotence_id WHEN 'later' THEN '{"a": []}'::jsonb END
     FROM sequenced_message WHERE state IN ('WAITING', 'READY', 'FAILED');
--- What inbox_grant() of these versions granted a consumer and a monitor, as far as the upgrade looks at it.
-GRANT EXECUTE ON FUNCTION inbox_sequence, inbox_claim(text, text) TO inbox_consumer;
-GRANT SELECT ON inbox_dead_letters, sequenced_message TO pg_monitor;
-GRANT EXECUTE ON FUNCTION inbox_lookup TO pg_monitor;

@@ -1,0 +1,137 @@
+-- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
+
+-- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script has dropped.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_objects()
+RETURNS TABLE (catalog oid, id oid, name name, column_name name, owner oid, acl aclitem[])
+LANGUAGE sql STABLE AS $$
+    SELECT s.catalog, s.id, s.name, s.column_name, s.owner, nullif(s.acl, '{}')::aclitem[]
+    FROM jsonb_to_recordset(current_setting('inbox_install.snapshot')::jsonb)
+        AS s (catalog oid, id oid, name name, column_name name, owner oid, acl text)
+    WHERE (s.catalog, s.id) IN (SELECT o.catalog, o.id FROM @extschema@._inbox_objects() o)
+       OR pg_describe_object(s.catalog, s.id, 0) IS NULL
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_grants()
+RETURNS TABLE (grantee oid, privilege text, name name, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT a.grantee, a.privilege_type, o.name, a.is_grantable
+    FROM @extschema@._inbox_former_objects() o CROSS JOIN aclexplode(o.acl) AS a
+    WHERE a.grantee <> o.owner AND o.column_name IS NULL
+$$;
+
+-- Which access each role had. Three privileges of every version show it, so a single extra grant does not.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses() RETURNS TABLE (grantee oid, access text, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT g.grantee, m.access, bool_and(g.is_grantable)
+    FROM (VALUES
+        ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
+        ('consumer', 'INSERT', '{inbox_claim_0}'),
+        ('consumer', 'INSERT', '{sequenced_message}'),
+        ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
+        ('monitor', 'SELECT', '{inbox_dead_letters}'),
+        ('monitor', 'SELECT', '{inbox_sequences}'),
+        ('operator', 'EXECUTE', '{inbox_retry}'),
+        ('operator', 'EXECUTE', '{inbox_housekeeping}'),
+        ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
+    JOIN @extschema@._inbox_former_grants() g ON g.privilege = m.privilege AND g.name = ANY (m.any_of)
+    GROUP BY g.grantee, m.access
+    HAVING count(DISTINCT m.any_of) = 3
+$$;
+
+-- What others than the owner may do now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grants()
+RETURNS TABLE (grantee oid, privilege text, target text, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT a.grantee, concat(a.privilege_type, ' (' || quote_ident(l.column_name) || ')'), o.target, a.is_grantable
+    FROM @extschema@._inbox_objects() o
+    CROSS JOIN LATERAL (
+        SELECT NULL::name, coalesce(o.acl, CASE o.catalog WHEN 'pg_proc'::regclass THEN acldefault('f', o.owner) END)
+        UNION ALL
+        SELECT t.attname, t.attacl FROM pg_attribute t
+        WHERE o.catalog = 'pg_class'::regclass AND t.attrelid = o.id AND NOT t.attisdropped) AS l (column_name, acl)
+    CROSS JOIN aclexplode(l.acl) AS a
+    WHERE a.grantee <> o.owner
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grantee(id oid) RETURNS text
+LANGUAGE sql STABLE RETURN CASE id WHEN 0 THEN 'PUBLIC' ELSE id::regrole::text END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(grantee oid, privilege text, target text, is_grantable boolean)
+RETURNS text
+LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
+    privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
+
+-- The GRANT statements that extend the rights of each role to what this script has created.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
+LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
+    WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
+    had AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_grants()),
+    had_access AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_accesses()),
+    object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
+    -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
+    known (name) AS (SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    -- A role that could run internal functions needs those behind each public function that it may call.
+    caller AS (
+        SELECT h.grantee, o.access, bool_and(h.is_grantable) AS is_grantable
+        FROM had h JOIN object o ON o.name = h.name AND NOT o.is_internal AND h.privilege = 'EXECUTE'
+        WHERE h.grantee IN (SELECT i.grantee FROM had i JOIN object n ON n.name = i.name AND n.is_internal
+            UNION SELECT a.grantee FROM had_access a)
+        GROUP BY h.grantee, o.access)
+    SELECT @extschema@._inbox_grant_statement(m.grantee, m.privilege, m.target, m.is_grantable)
+    FROM (
+        -- An object that was created again, or a new overload, has the privileges that its name had.
+        SELECT h.grantee, h.privilege, o.target, h.is_grantable
+        FROM had h JOIN object o ON o.name = h.name
+        WHERE (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM former f)
+        UNION
+        SELECT a.grantee, p.privilege, p.target, a.is_grantable
+        FROM had_access a CROSS JOIN @extschema@._inbox_privileges(a.access) p
+        WHERE p.added_with NOT IN (SELECT k.name FROM known k)
+        UNION
+        SELECT c.grantee, 'EXECUTE', o.target, c.is_grantable
+        FROM caller c JOIN object o ON o.is_internal AND o.access IN (c.access, 'any')
+        EXCEPT
+        SELECT * FROM @extschema@._inbox_grants()) AS m
+$$;
+
+-- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default privileges say.
+-- So is a function that was restored without its privileges.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    statement text;
+BEGIN
+    FOR statement IN
+        SELECT format('REVOKE ALL ON %s FROM %s', g.target, string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
+        FROM @extschema@._inbox_grants() g
+        WHERE @extschema@._inbox_grantee(g.grantee) IN ('PUBLIC', 'anon', 'authenticated') AND g.target IN (
+            SELECT o.target FROM @extschema@._inbox_objects() o
+            WHERE o.acl IS NULL AND o.catalog = 'pg_proc'::regclass
+               OR (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
+        GROUP BY g.target
+    LOOP
+        EXECUTE statement;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_default_privileges() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    roles text;
+BEGIN
+    SELECT string_agg(r.name, ', ' ORDER BY r.name) INTO roles
+    FROM (
+        SELECT @extschema@._inbox_grantee(a.grantee)
+        FROM pg_default_acl d CROSS JOIN aclexplode(d.defaclacl) AS a
+        WHERE d.defaclnamespace IN (0, @extschema@._inbox_schema()) AND d.defaclobjtype IN ('r', 'f', 'S')
+          AND d.defaclrole IN (SELECT o.owner FROM @extschema@._inbox_objects() o)
+        INTERSECT
+        SELECT @extschema@._inbox_grantee(g.grantee) FROM @extschema@._inbox_grants() g
+        WHERE g.target IN (SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal)) AS r (name);
+    IF roles IS NOT NULL THEN
+        RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
+            DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
+            HINT = 'If that is not intended, revoke their privileges as docs/security.md describes.';
+    END IF;
+END $$;
+

@@ -1,0 +1,53 @@
+-- Every table, view and sequence of the inbox, and the privileges on them. tests/install fails if one is missing.
+
+-- inbox_reset() empties the tables that hold "state". A view holds "nothing", and a sequence "ids".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name text, edition text, holds text)
+LANGUAGE sql IMMUTABLE AS $$
+SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
+    ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
+    ('both', 'state', '{sequence_instance, sequenced_message, sequential_inbox_idempotence}'),
+    ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
+    ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
+    ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
+    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
+    ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_packed, _inbox_plain_claim}'),
+    ('extension', 'state', '{_inbox_filter, inbox_worker_status}'),
+    ('extension', 'nothing', '{buffered_message, inbox_settings, inbox_stat}')
+) AS l (edition, holds, names)
+$$;
+
+-- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege if its
+-- relation or column is new. If a version adds a privilege on an older relation, added_with names an object of that version.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_relation_privileges()
+RETURNS TABLE (access text, privilege text, name text, column_name text, added_with text)
+LANGUAGE sql IMMUTABLE AS $$
+WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19)))
+SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
+    ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
+        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
+        _inbox_plain_claim}', NULL),
+    ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
+    ('any', 'SELECT', (TABLE packed), NULL),
+
+    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status}', NULL),
+
+    ('consumer', 'SELECT', '{buffered_message}', NULL),
+    ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
+    ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
+    ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
+    ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
+
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run}', NULL),
+    ('operator', 'DELETE', '{sequence_instance}', NULL),
+    ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
+    ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
+    ('operator', 'INSERT TRUNCATE', (TABLE packed), NULL),
+    ('operator', 'SELECT INSERT TRUNCATE', '{_inbox_filter}', NULL)
+) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege), unnest(l.names) AS n (name)
+UNION ALL
+SELECT 'consumer', 'UPDATE', 'sequence_type', 'declared_at', 'inbox_check'     -- for FOR SHARE
+UNION ALL     -- everything but payloads, keys and headers
+SELECT 'monitor', 'SELECT', 'sequenced_message', unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
+    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at}'::text[]), NULL
+$$;
+

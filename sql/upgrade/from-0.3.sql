@@ -1,0 +1,10 @@
+-- Upgrades the extension from 0.3.0 and later versions.
+SET LOCAL search_path TO pg_catalog, pg_temp;
+
+@include sql/install/snapshot.sql
+@include sql/move/owner-before.sql
+@include sql/install/inventory.list
+SELECT @extschema@._inbox_drop_internals(keep => '{}'::oid[]);
+@include sql/extension.list
+@include sql/move/owner-after.sql
+@include sql/extension/access.sql

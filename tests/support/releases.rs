@@ -1,0 +1,57 @@
+//! The released versions, from which every later one can be upgraded.
+
+/// The versions of the extension.
+pub const RELEASED: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+
+/// Their `inbox.sql`, which exists since 0.3.0.
+pub const RELEASED_INBOX_SQL: [&str; 2] = [
+    include_str!("../../sql/released/inbox--0.3.0.sql"),
+    include_str!("../../sql/released/inbox--0.4.0.sql"),
+];
+
+/// The `inbox.sql` of this version.
+pub const INBOX_SQL: &str = include_str!("../../client/inbox.sql");
+
+const CONSUMER: &str = "
+    GRANT EXECUTE ON FUNCTION inbox_annotate, inbox_claim(text, text), inbox_claim(text, uuid), inbox_claim(text, text, bigint),
+        inbox_try_claim(text, text), inbox_try_claim(text, uuid), inbox_try_claim(text, text, bigint), inbox_claim_batch,
+        inbox_fail, inbox_fail_message, inbox_lookup, inbox_next, inbox_receive, inbox_sequence TO :role;
+    GRANT SELECT ON sequence_type, sequence_message_type, inbox_claim_ring TO :role;
+    GRANT SELECT, INSERT, UPDATE ON sequence_instance, sequenced_message TO :role;
+    GRANT SELECT, INSERT, UPDATE (created_at), DELETE ON sequential_inbox_idempotence TO :role;
+    GRANT SELECT, INSERT, UPDATE, DELETE ON buffered_message, inbox_claim_0, inbox_claim_1, inbox_claim_2 TO :role;";
+
+const MONITOR: &str = "
+    GRANT EXECUTE ON FUNCTION inbox_lookup, inbox_status TO :role;
+    GRANT SELECT ON inbox_claims, inbox_dead_letters, inbox_sequences, inbox_settings, inbox_claim_ring, inbox_worker_status,
+        sequence_instance, sequence_message_type, sequence_type, sequential_inbox_idempotence, sequenced_message,
+        inbox_claim_0, inbox_claim_1, inbox_claim_2 TO :role;";
+
+const MONITOR_SINCE_0_2: &str = "
+    GRANT EXECUTE ON FUNCTION inbox_metrics, inbox_stat_counters TO :role;
+    GRANT SELECT ON inbox_stat TO :role;";
+
+const OPERATOR: &str = "
+    GRANT EXECUTE ON FUNCTION inbox_close, inbox_declare_sequence, inbox_drop_sequence, inbox_force, inbox_force_all,
+        inbox_housekeeping, inbox_release, inbox_retry, inbox_skip, inbox_skip_gap TO :role;
+    GRANT INSERT, UPDATE, DELETE ON sequence_type, sequence_message_type TO :role;
+    GRANT DELETE ON sequence_instance, sequenced_message TO :role;
+    GRANT INSERT, UPDATE ON inbox_claim_ring TO :role;
+    GRANT TRUNCATE ON inbox_claim_0, inbox_claim_1, inbox_claim_2 TO :role;";
+
+/// Returns the statements that give a role this access to the inbox in the current schema. Before 0.3.0, `inbox_grant` was
+/// in the library of its version, so these are the statements that it ran.
+pub fn grant(version: &str, role: &str, access: &str) -> String {
+    let monitor = match version {
+        "0.1.0" => MONITOR.to_owned(),
+        "0.2.0" => [MONITOR, MONITOR_SINCE_0_2].concat(),
+        _ => return format!("SELECT inbox_grant('{role}', '{access}');"),
+    };
+    let grants = match access {
+        "consumer" => CONSUMER.to_owned(),
+        "monitor" => monitor,
+        _ => [CONSUMER, &monitor, OPERATOR].concat(),
+    };
+    let usage = "DO $$ BEGIN EXECUTE format('GRANT USAGE ON SCHEMA %I TO :role', current_schema()); END $$;";
+    (grants + usage).replace(":role", role)
+}
