@@ -112,6 +112,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_release(text, text)',
         'inbox_release(text, uuid)',
         'inbox_retry(bigint)',
+        'inbox_run_housekeeping(interval)',
         'inbox_skip(bigint)',
         'inbox_skip_gap(bigint)']),
     ('public', 'owner', 'both', ARRAY[
@@ -128,6 +129,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_check_key(text, text, text, text)',
         '_inbox_check_limit(text, bigint, bigint, text)',
         '_inbox_check_position(text, bigint)',
+        '_inbox_check_row_security()',
+        '_inbox_check_snapshot(regclass[])',
         '_inbox_check_text(text, text, integer)',
         '_inbox_claim_batch(text, text[])',
         '_inbox_claim_plain(text, text)',
@@ -145,10 +148,13 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_enter_ring()',
         '_inbox_fail(text, text, sequence_instance, bigint, text, interval, bytea, bytea, jsonb)',
         '_inbox_find_packed(text, text[])',
+        '_inbox_find_sealed(text, text[], integer)',
         '_inbox_first_in_line(bigint)',
         '_inbox_hand_out(sequence_instance)',
         '_inbox_hand_out_plain(bigint)',
+        '_inbox_has_expired(timestamp with time zone)',
         '_inbox_has_line(bigint, timestamp with time zone)',
+        '_inbox_has_unique_key(regclass)',
         '_inbox_hash(uuid, text, text)',
         '_inbox_insert_claim(text, text, bigint)',
         '_inbox_insert_plain_claim(text, text)',
@@ -163,6 +169,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_is_valid_key(text, text)',
         '_inbox_keep_claim(text, text, integer)',
         '_inbox_keep_streams(integer)',
+        '_inbox_lacks_claims(inbox_claim_run)',
         '_inbox_lock_context(text, text, text)',
         '_inbox_lock_contexts(text, text, bigint)',
         '_inbox_lock_given_instance(bigint)',
@@ -178,6 +185,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_next_rotation(inbox_claim_ring)',
         '_inbox_page(bytea, bigint)',
         '_inbox_passed_types(bigint, text[])',
+        '_inbox_portable_bytes(text)',
         '_inbox_position_conflict(sequence_instance, text, text, bigint)',
         '_inbox_processed_types(bigint, text[])',
         '_inbox_raise_bad_messages(text)',
@@ -185,10 +193,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_raise_no_instance(bigint)',
         '_inbox_raise_processed_here(text)',
         '_inbox_raise_undeclared(text, text)',
+        '_inbox_read_housekeeping_status()',
         '_inbox_read_page(integer, bigint)',
         '_inbox_read_parameter(text)',
         '_inbox_read_ring()',
         '_inbox_read_setting(text)',
+        '_inbox_read_worker_status()',
         '_inbox_ready_runs()',
         '_inbox_receive_by_arrival(text, text, text, text, boolean, bytea, bytea, jsonb)',
         '_inbox_release_successors(sequence_instance, bigint)',
@@ -201,6 +211,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_return_packed(text, text, bigint)',
         '_inbox_ring_has(text, text)',
         '_inbox_ring_name(text, bigint)',
+        '_inbox_ring_problems()',
+        '_inbox_ring_tables()',
+        '_inbox_rows_in_runs(inbox_claim_ring)',
         '_inbox_set_lock_timeout(text)',
         '_inbox_shorten(text)',
         '_inbox_store_failure(text, text, bigint, bigint, boolean, integer, text, timestamp with time zone, bytea, bytea, jsonb)',
@@ -212,20 +225,41 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
         '_inbox_waits_for(bigint, text[])']),
     ('internal', 'any', 'extension', ARRAY[
-        '_inbox_has_unique_key(regclass)',
+        '_inbox_check_dump(regclass)',
         '_inbox_message_has_passed(bigint)',
         '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
     ('internal', 'any', 'uncompiled', ARRAY[
         '_inbox_try_claim(text, text, bigint)']),
     ('internal', 'operator', 'both', ARRAY[
+        '_inbox_allocate_run()',
         '_inbox_check_order(sequence_message_type[])',
-        '_inbox_empty_tables()',
+        '_inbox_count_oldest(inbox_claim_ring, bigint)',
+        '_inbox_empty_chosen(inbox_claim_ring, boolean, inbox_claim_run[])',
+        '_inbox_empty_table(regclass)',
+        '_inbox_empty_tables(integer, text[])',
         '_inbox_end_instance(bigint, text, boolean, text)',
-        '_inbox_free_run(boolean)',
+        '_inbox_expire_messages(integer)',
+        '_inbox_free_runs()',
+        '_inbox_gate_adapts()',
+        '_inbox_gate_holders()',
+        '_inbox_gate_timeout(integer)',
+        '_inbox_has_kept_claims(timestamp with time zone)',
+        '_inbox_has_readers(regclass)',
+        '_inbox_housekeeping_deadline(interval)',
+        '_inbox_is_intact(inbox_claim_run, bigint, bigint)',
+        '_inbox_is_replica()',
+        '_inbox_is_visible_to_all(xid, timestamp with time zone)',
+        '_inbox_may_rotate(inbox_claim_ring)',
+        '_inbox_merge_begin()',
+        '_inbox_merge_candidates(integer[])',
+        '_inbox_merge_input(inbox_claim_run, bigint, bigint)',
         '_inbox_merge_runs(integer)',
-        '_inbox_old_runs()',
+        '_inbox_note_housekeeping(integer, text[])',
+        '_inbox_old_runs(inbox_claim_ring)',
         '_inbox_pack(integer)',
         '_inbox_pack_claims(inbox_claim_ring, integer)',
+        '_inbox_packing_is_complete(inbox_claim_ring)',
+        '_inbox_packing_is_due(inbox_claim_ring)',
         '_inbox_predecessors(jsonb, text)',
         '_inbox_read_type(text, jsonb)',
         '_inbox_read_types(text, jsonb)',
@@ -234,6 +268,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_remove_dead_letters(integer)',
         '_inbox_remove_kept_claims(integer)',
         '_inbox_require_read_committed()',
+        '_inbox_rotate(inbox_claim_ring)',
+        '_inbox_statement_timeout()',
+        '_inbox_table_locks()',
         '_inbox_write_filter()',
         '_inbox_write_pages(integer, bigint, bytea[])']),
     ('internal', 'operator', 'extension', ARRAY[
@@ -277,8 +314,10 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_packed, _inbox_plain_claim}'),
-    ('extension', 'state', '{_inbox_filter, inbox_worker_status}'),
-    ('extension', 'nothing', '{buffered_message, inbox_settings, inbox_stat}')
+    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
+    ('both', 'nothing', '{inbox_settings}'),
+    ('extension', 'state', '{_inbox_filter}'),
+    ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
 $$;
 
@@ -295,7 +334,8 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', (TABLE packed), NULL),
 
-    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status}', NULL),
+    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
+        inbox_housekeeping_status}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
@@ -303,7 +343,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
     ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
 
-    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run}', NULL),
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
     ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
@@ -677,7 +717,7 @@ BEGIN
 END $$;
 -- The tables of the claim ring and of packed claims.
 
--- Claims of plain consumers are in a ring of three tables. New claims go to the current table, and the other two are
+-- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the other two are
 -- sealed. See ring.sql.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     consumer     text COLLATE "C" NOT NULL,
@@ -688,7 +728,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     attempts     integer,
     PRIMARY KEY (consumer, message_id)
 );
-COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
@@ -698,10 +738,11 @@ COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
 COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers: one of the three tables of the ring';
-COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
 
--- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it.
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at all
+-- means generation 0, too.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
     generation       bigint PRIMARY KEY,
     sealed_at        timestamptz NOT NULL,
@@ -719,10 +760,12 @@ ALTER TABLE @extschema@.inbox_claim_ring
     ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
     ADD COLUMN IF NOT EXISTS packed_at timestamptz,
     ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
-    ADD COLUMN IF NOT EXISTS runs bigint[];
+    ADD COLUMN IF NOT EXISTS runs bigint[],
+    ADD COLUMN IF NOT EXISTS packed_claims bigint;
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
     'consumer and message id of the last claim in the table that is emptied next that has been packed';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_claims IS 'how many claims of this table have been packed';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
 
@@ -768,7 +811,7 @@ COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: in how many steps it is made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: into how many parts its pages are divided';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
 
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
@@ -782,6 +825,121 @@ COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not co
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
 COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+
+-- Each housekeeping inserts a row and deletes the others. With an UPDATE, concurrent calls would wait for each other.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
+    ran_at        timestamptz PRIMARY KEY,
+    gate_failures integer NOT NULL,
+    gate_holders  text[]
+);
+COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS 'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.ran_at IS 'when the call ended';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS 'how many attempts in a row to lock the ring have timed out';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
+    'the virtual transactions that had claims when an attempt with the longest timeout began';
+-- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key there would
+-- detect that, but raises 23505 during REINDEX CONCURRENTLY.
+
+-- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
+--
+-- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it while it plans
+-- the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unique_key(claims regclass) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_index i
+        WHERE i.indrelid = claims AND i.indisunique AND i.indisvalid AND i.indpred IS NULL
+          AND i.indnkeyatts = 2 AND ARRAY[i.indkey[0], i.indkey[1]] @> '{1,2}')
+    THEN
+        RETURN true;
+    END IF;
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('claim table %s has no unique key', claims),
+        DETAIL = 'The inbox cannot detect duplicates without it.',
+        HINT = 'Add the primary key again.';
+END $$;
+-- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to close it, so the
+-- attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+
+-- The locks on this database's tables that are held or awaited.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_table_locks() RETURNS TABLE (target oid, pid integer, holder text, mode text)
+LANGUAGE sql AS $$
+    SELECT l.relation, l.pid, l.virtualtransaction, l.mode FROM pg_locks l
+    WHERE l.locktype = 'relation' AND l.mode <> 'SIReadLock'
+      AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database()) $$;
+
+-- The transactions that have claims, or are waiting to make one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_holders() RETURNS TABLE (pid integer, holder text)
+LANGUAGE sql AS $$
+    SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
+
+-- Whether somebody has a lock on a table that closing the gate would not end: a dump, a report or VACUUM.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_readers(claims regclass) RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT EXISTS (
+        SELECT FROM @extschema@._inbox_table_locks() l WHERE l.pid IS DISTINCT FROM pg_backend_pid()
+        GROUP BY l.holder
+        HAVING bool_or(l.target = claims) AND NOT bool_or(l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ~ '^(Row|Exclusive)')) $$;
+
+-- Whether rotation_lock_timeout has its default. Only then is it raised after failed attempts.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_adapts() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
+        SELECT d.value FROM @extschema@._inbox_default_settings() d WHERE d.name = 'rotation_lock_timeout');
+END $$;
+
+-- The statement_timeout in milliseconds, or NULL if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_statement_timeout() RETURNS bigint
+LANGUAGE sql STABLE RETURN nullif(extract(epoch FROM current_setting('statement_timeout')::interval) * 1000, 0);
+
+-- Returns the lock timeout of the next attempt in milliseconds: the default doubles with each failure, up to 5 seconds.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_timeout(failures integer) RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    timeout integer := extract(epoch FROM @extschema@._inbox_read_setting('rotation_lock_timeout')::interval) * 1000;
+BEGIN
+    IF @extschema@._inbox_gate_adapts() THEN
+        timeout := least(timeout * 2 ^ least(failures, 10), 5000);
+    END IF;
+    RETURN least(timeout, @extschema@._inbox_statement_timeout() / 2 + 1);
+END $$;
+-- TRUNCATE and a rewriting ALTER TABLE are not MVCC-safe: to an older snapshot, the table looks empty. Housekeeping therefore waits for
+-- old snapshots, and a reader that has one anyway gets an error.
+
+-- Raises 40001 if one of the tables got a new file after the caller's snapshot. The caller has locked them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_snapshot(VARIADIC tables regclass[]) RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    claims regclass;
+BEGIN
+    SELECT c.oid INTO claims FROM pg_class c WHERE c.oid = ANY (tables::oid[]) AND c.relfilenode <> pg_relation_filenode(c.oid);
+    IF FOUND THEN
+        RAISE serialization_failure USING
+            MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this transaction', claims),
+            HINT = 'Run the transaction again.';
+    END IF;
+END $$;
+
+-- Whether every snapshot that could be a dump's sees what a committed transaction wrote. pg_dump locks the table of an extension only
+-- when it copies it, so until then its snapshot is all that shows it. This reads only columns that every role can see.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_visible_to_all(writer xid, written_at timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_stat_clear_snapshot();
+    RETURN NOT EXISTS (
+        SELECT FROM pg_stat_activity a
+        WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND age(a.backend_xmin) >= age(writer)
+          AND a.usesysid IS NOT NULL AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v)     -- neither autovacuum nor VACUUM
+          AND NOT EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = a.pid))     -- the gate takes care of consumers
+    AND NOT EXISTS (
+        -- A standby without hot_standby_feedback does not report its snapshots. A dump there gets a minute to lock the tables.
+        SELECT FROM pg_stat_replication r
+        JOIN pg_stat_activity a ON a.pid = r.pid AND a.datid IS NULL
+        LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid
+        WHERE coalesce(age(coalesce(s.xmin, r.backend_xmin)) >= age(writer), written_at > clock_timestamp() - interval '1 minute'));
+END $$;
 -- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
 --
 -- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
@@ -793,25 +951,47 @@ COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than thei
 --
 -- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
 
+-- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any bytes in a
+-- SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_portable_bytes(value text) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN convert_to(value, 'UTF8');
+EXCEPTION
+    WHEN character_not_in_repertoire OR untranslatable_character THEN
+        RETURN decode('ff', 'hex') || convert_to(value, getdatabaseencoding());
+END $$;
+
 -- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
 -- personal data.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
 LANGUAGE sql STABLE
-RETURN substring(sha256(uuid_send(salt) || convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')) FOR 12);
+RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
+    WHEN 'UTF8' THEN convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')
+    ELSE @extschema@._inbox_portable_bytes(type) || decode('00', 'hex') || @extschema@._inbox_portable_bytes(key)
+END) FOR 12);
 
 -- Returns the page of a hash. The first 4 bytes count.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
 LANGUAGE sql IMMUTABLE
 RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
 
--- Returns a page of a run.
+-- Returns a page of a run. Each table has a statement of its own, so that its plan is cached.
 DO $$
 BEGIN
-    EXECUTE format(
-        'CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
-        LANGUAGE plpgsql STABLE AS %L', (
-        SELECT 'BEGIN CASE run ' || string_agg(format(
-            'WHEN %s THEN RETURN (SELECT p.hashes FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place); ', i), '') || 'ELSE RETURN NULL; END CASE; END'
+    EXECUTE format($create$
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
+        LANGUAGE plpgsql STABLE AS $body$
+        DECLARE
+            content bytea;
+        BEGIN
+            CASE run %s END CASE;
+            IF NOT FOUND THEN
+                PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
+            END IF;
+            RETURN content;
+        END $body$ $create$, (
+        SELECT string_agg(format('WHEN %s THEN SELECT p.hashes INTO content FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place;', i), ' ')
         FROM generate_series(0, 19) AS i));
 END $$;
 
@@ -826,7 +1006,7 @@ BEGIN
     -- expect to read the whole table, and compile the statement.
     IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
         RETURN QUERY
-            SELECT k.key, r.claimed_from, r.claimed_to
+            SELECT DISTINCT ON (k.key) k.key, r.claimed_from, r.claimed_to
             FROM @extschema@.inbox_claim_run r
             CROSS JOIN (
                 SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
@@ -911,22 +1091,14 @@ DECLARE
     hash bytea := (
         SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
 BEGIN
+    IF hash IS NULL THEN     -- a ring without its row has packed nothing
+        RETURN;
+    END IF;
     PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
     INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
     ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
 END $$;
-
--- Returns what inbox_claim_ring stores about the runs.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
-BEGIN
-    RETURN (
-        SELECT array_agg(n.number ORDER BY r.id, n.place)
-        FROM @extschema@.inbox_claim_run r
-        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
-        WHERE r.state = 'READY');
-END $$;
--- Claims of plain consumers, in a ring of three tables.
+-- Claims of plain consumers and streams, in a ring of three tables.
 --
 -- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
 -- claims as for a billion. The lock of inbox_claim_ring is the gate: a claim holds it in ROW SHARE mode until its
@@ -935,16 +1107,29 @@ END $$;
 --
 -- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
 
--- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied after this
+-- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or rewritten after this
 -- transaction's snapshot.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_enter_ring() RETURNS bigint
 LANGUAGE plpgsql AS $$
+DECLARE
+    newest bigint;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
+        PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
+        PERFORM @extschema@._inbox_check_snapshot('@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
     END IF;
-    RETURN (SELECT max(r.generation) FROM @extschema@.inbox_claim_ring r);
+    SELECT max(r.generation) INTO newest FROM @extschema@.inbox_claim_ring r;
+    IF newest IS NOT NULL THEN
+        RETURN newest;
+    ELSIF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'inbox_claim_ring is empty, but the inbox has packed claims',
+            DETAIL = 'Packed claims cannot be found without the salt in its row.',
+            HINT = 'Restore the row, or forget all claims with inbox_reset().';
+    END IF;
+    RETURN 0;
 END $$;
 
 -- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is none.
@@ -984,55 +1169,89 @@ BEGIN
         r.runs IS NOT NULL
     INTO current_table, sealed_xmax, has_runs
     FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF NOT FOUND THEN     -- the ring has no row
+        RETURN @extschema@._inbox_insert_plain_claims(type, ARRAY[key]) <> '{}';
+    END IF;
     -- If xmax is not 0, another transaction may be deleting the claim.
     IF sealed_xmax = 0 OR sealed_xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, key) THEN
         RETURN false;
     ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
         RETURN false;
     ELSIF current_table = 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key) ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key) ON CONFLICT DO NOTHING;
     ELSE
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key) ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
 END $$;
 
--- Does the same for many messages, in the given order. Returns those whose claims were inserted.
+-- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another transaction is giving
+-- one of them back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claim  record;
+    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
+BEGIN
+    -- With "= ANY (keys)", a plan that was made for an empty table could read all claims of the consumer.
+    FOR claim IN
+        SELECT s.key, s.xmax
+        FROM (
+            SELECT k.key, coalesce(
+                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
+            FROM unnest(keys) AS k (key)
+            OFFSET 0) AS s     -- so that Postgres looks each message up once
+        WHERE s.xmax IS NOT NULL
+    LOOP
+        IF claim.xmax = 0 OR @extschema@._inbox_lock_plain_claim(type, claim.key) THEN
+            sealed := sealed || claim.key;
+        END IF;
+    END LOOP;
+    RETURN sealed;
+END $$;
+
+-- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims were inserted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer := @extschema@._inbox_enter_ring() % 3;
-    claim         record;
     duplicates    text[];
     inserted      text[];
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
     END IF;
-
-    duplicates := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
-    FOR claim IN
-        SELECT k.key, coalesce(
-            (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
-            (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
-            (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
-        FROM unnest(keys) AS k (key)
-    LOOP
-        IF claim.xmax = 0 OR claim.xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, claim.key) THEN
-            duplicates := duplicates || claim.key;
-        END IF;
-    END LOOP;
+    duplicates := @extschema@._inbox_find_sealed(type, keys, current_table);
     IF duplicates <> '{}' THEN
         keys := ARRAY(SELECT key COLLATE "C" FROM unnest(keys) AS key EXCEPT SELECT unnest(duplicates) ORDER BY 1);
     END IF;
 
-    EXECUTE format($query$
-        WITH inserted AS (
-            INSERT INTO @extschema@.inbox_claim_%s AS c (consumer, message_id) SELECT $1, key FROM unnest($2) AS key
+    IF current_table = 0 THEN
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_0 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
-        SELECT array_agg(i.message_id) FROM inserted i $query$, current_table) INTO inserted USING type, keys;
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    ELSIF current_table = 1 THEN
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_1 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    ELSE
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_2 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    END IF;
     RETURN coalesce(inserted, '{}');
 END $$;
 
@@ -1134,25 +1353,58 @@ SELECT *, 3 FROM @extschema@.inbox_claim_kept;
 COMMENT ON VIEW @extschema@._inbox_plain_claim IS
     'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
 
+-- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
 BEGIN
     SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF NOT FOUND THEN
+        ring.generation := 0;
+        ring.sealed_at := '-infinity';
+        ring.oldest_sealed_at := '-infinity';
+    END IF;
     RETURN ring;
 END $$;
--- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
--- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- The tables of runs: allocates, writes and verifies them.
 
--- Whether new claims fill the current table. Then older ones are packed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
+-- Returns what inbox_claim_ring stores about the runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 BEGIN
-    RETURN pg_relation_size(current) > 0
-        AND pg_total_relation_size(current) >= pg_size_bytes(@extschema@._inbox_read_setting('claim_table_size'));
+    RETURN (
+        SELECT array_agg(n.number ORDER BY r.id, n.place)
+        FROM @extschema@.inbox_claim_run r
+        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
+        WHERE r.state = 'READY');
+END $$;
+
+-- Returns the tables that no run uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
+LANGUAGE sql AS $$
+    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
+
+-- Truncates a table, or raises 55P03. It must not wait: new claims may be waiting at the gate, and a parallel pg_dump fails if another
+-- session waits for an exclusive lock on a table that it is dumping.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+    EXECUTE format('TRUNCATE %s', claims);
+END $$;
+
+-- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run that is gone.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    run   integer := (@extschema@._inbox_free_runs())[1];
+    pages regclass := '@extschema@.inbox_packed_' || run;
+BEGIN
+    IF pg_relation_size(pages) > 0 THEN
+        PERFORM @extschema@._inbox_empty_table(pages);
+    END IF;
+    RETURN run;
 END $$;
 
 -- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
@@ -1165,23 +1417,207 @@ BEGIN
     EXECUTE format($query$
         WITH written AS (
             INSERT INTO @extschema@.inbox_packed_%s AS p (page, hashes)
-            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '') FROM unnest($2) AS u (hash) GROUP BY 1
+            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '' ORDER BY u.hash)
+            FROM unnest($2) AS u (hash) GROUP BY 1 ORDER BY 1
             RETURNING length(p.hashes) / 12 AS hashes)
         SELECT coalesce(sum(w.hashes), 0) FROM written w $query$, run) INTO written USING pages, hashes;
     RETURN written;
 END $$;
 
--- Returns a table for a new run. One must be left for merging.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_free_run(to_merge boolean) RETURNS integer
-LANGUAGE sql AS $$
-    SELECT min(i) FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r)
-    HAVING to_merge OR count(*) > 1 $$;
+-- Whether all claims that were made until this time have expired.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+END $$;
 
--- Packs the next claims of the table that is emptied next.
+-- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete. Nobody needs
+-- those of an expired run, and a dump may lack them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lacks_claims(run @extschema@.inbox_claim_run) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    stored bigint;
+BEGIN
+    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id) INTO stored;
+    RETURN stored < run.claims AND NOT @extschema@._inbox_has_expired(run.claimed_to);
+END $$;
+
+-- The same question for a step of housekeeping, which must not read gigabytes. For a run of more than 16 MB, it is enough that the
+-- pages exist that the step needs: by default the last one written, which a restore loads last.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_pages boolean := false;
+BEGIN
+    IF run.pages > 2000 THEN
+        last := least(last, coalesce(run.merged * run.pages / run.slices, run.pages) - 1);
+        EXECUTE format('SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
+        INTO has_pages USING coalesce(first, last), last;
+    END IF;
+    RETURN has_pages OR NOT @extschema@._inbox_lacks_claims(run);
+END $$;
+-- Merges runs, some pages at a time, because a claim must read one page of each run.
+
+-- Returns neighbouring runs to merge, or NULL.
+--
+-- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten runs, and each is
+-- written six times. A run expires with its newest claim, so it should cover a quarter of a retention at most, or one table of the
+-- ring. If packing has run out of tables, any two will do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    quarter   interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
+    is_urgent boolean := (SELECT count(*) >= 19 FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY');
+BEGIN
+    RETURN (
+        WITH ready AS (
+            SELECT r.*, row_number() OVER (ORDER BY r.generation, r.claims DESC, r.id) AS place
+            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND r.id <> ALL (damaged)),
+        neighbours AS (
+            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims, count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
+                min(r.generation) = max(r.generation) OR max(r.claimed_to) - min(r.claimed_from) <= quarter AS is_short
+            FROM ready a JOIN ready z ON z.place > a.place JOIN ready r ON r.place BETWEEN a.place AND z.place
+            GROUP BY a.place, z.place)
+        SELECT n.ids FROM neighbours n
+        WHERE n.is_short AND n.is_balanced OR is_urgent
+        ORDER BY n.is_short DESC, CASE WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
+        LIMIT 1);
+END $$;
+
+-- Creates the run that a merge will fill. Returns NULL if there is nothing to merge.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_begin() RETURNS @extschema@.inbox_claim_run
+LANGUAGE plpgsql AS $$
+DECLARE
+    chosen  integer[] := @extschema@._inbox_merge_candidates('{}');
+    merging @extschema@.inbox_claim_run;
+BEGIN
+    IF chosen IS NOT NULL THEN     -- only now is it worth counting
+        chosen := @extschema@._inbox_merge_candidates(ARRAY(
+            SELECT r.id FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
+    END IF;
+    IF chosen IS NOT NULL AND @extschema@._inbox_free_runs() <> '{}' THEN
+        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
+        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to), 0,
+            sum(s.claims)::bigint / 500 + 1, chosen, 1, 0
+        FROM @extschema@.inbox_claim_run s WHERE s.id = ANY (chosen)
+        RETURNING r.* INTO merging;
+    END IF;
+    RETURN merging;
+END $$;
+
+-- Returns the hashes that belong into some pages of the new run, or NULL if a source lacks claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(merging @extschema@.inbox_claim_run, first bigint, last bigint) RETURNS bytea[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    source       @extschema@.inbox_claim_run;
+    source_first bigint;
+    source_last  bigint;
+    part         bytea[];
+    hashes       bytea[] := '{}';
+BEGIN
+    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
+        source_first := first * source.pages / merging.pages;
+        source_last := (last + 1) * source.pages / merging.pages;
+        IF NOT @extschema@._inbox_is_intact(source, source_first, source_last) THEN
+            RETURN NULL;
+        END IF;
+        EXECUTE format($query$
+            SELECT array_agg(h.hash)
+            FROM @extschema@.inbox_packed_%s p
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            WHERE p.page BETWEEN $1 AND $2 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $4 AND $5
+              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
+            $query$, source.id) INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
+        hashes := hashes || part;
+    END LOOP;
+    RETURN hashes;
+END $$;
+
+-- Merges about at_most claims. Returns false if there is nothing that it can do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    merging @extschema@.inbox_claim_run;
+    first   bigint;
+    last    bigint;
+    hashes  bytea[];
+    written bigint;
+BEGIN
+    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
+    IF NOT FOUND THEN
+        merging := @extschema@._inbox_merge_begin();
+    END IF;
+    IF merging.id IS NULL OR NOT @extschema@._inbox_is_intact(merging) THEN
+        RETURN false;
+    END IF;
+
+    first := merging.merged * merging.pages / merging.slices;
+    last := least(first + at_most / 500, merging.pages) - 1;
+    hashes := @extschema@._inbox_merge_input(merging, first, last);
+    IF hashes IS NULL THEN
+        RETURN false;
+    END IF;
+    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
+    -- With one slice for each page, the next step can have another size.
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1 WHERE r.id = merging.id;
+    IF last + 1 = merging.pages THEN
+        UPDATE @extschema@.inbox_claim_run r SET
+            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
+        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
+    END IF;
+    RETURN true;
+END $$;
+-- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
+-- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+
+-- Whether new claims fill the current table. Then older ones are packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
+BEGIN
+    IF ring.generation = 1 THEN
+        -- A claim from before the first rotation is not new: a dump is being restored.
+        IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id LIMIT 1) < ring.sealed_at THEN
+            RETURN false;
+        END IF;
+    END IF;
+    RETURN pg_relation_size(current) > 0
+        AND pg_total_relation_size(current) >= pg_size_bytes(@extschema@._inbox_read_setting('claim_table_size'));
+END $$;
+
+-- Whether the claims of the oldest table are to be packed now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_due(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ring.packed_at IS NULL AND @extschema@._inbox_is_full(ring)
+        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump whose row of
+        -- the ring will bring another salt.
+        AND ring.generation >= 2 AND ring.oldest_sealed_at > '-infinity'
+        AND cardinality(@extschema@._inbox_free_runs()) > 1     -- one must be left for merging
+        AND NOT EXISTS (     -- a subscriber of an older publication would lose the claims
+            SELECT FROM pg_publication_rel p
+            WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
+                SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass));
+END $$;
+
+-- Counts the rows of the oldest table, up to a limit.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_oldest(ring @extschema@.inbox_claim_ring, at_most bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    claims bigint;
+BEGIN
+    EXECUTE format('SELECT count(*) FROM (SELECT FROM @extschema@.inbox_claim_%s LIMIT %L) AS c', (ring.generation + 1) % 3, at_most)
+    INTO claims;
+    RETURN claims;
+END $$;
+
+-- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    run         integer := @extschema@._inbox_free_run(false);
+    run         integer;
     oldest      text := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
     first       text[] := coalesce(ring.packed_to, '{"",""}');
     last        text[];
@@ -1191,16 +1627,6 @@ DECLARE
     packed_from timestamptz;
     packed_to   timestamptz;
 BEGIN
-    -- If the table was never sealed, its claims come from a dump that is being restored, or it is empty. _inbox_empty_tables() finds out.
-    IF run IS NULL OR ring.packed_at IS NOT NULL OR ring.oldest_sealed_at = '-infinity' OR NOT @extschema@._inbox_is_full(ring) OR EXISTS (
-        -- A subscriber of an older publication would lose the claims.
-        SELECT FROM pg_publication_rel p
-        WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
-            SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass))
-    THEN
-        RETURN false;
-    END IF;
-
     EXECUTE format(
         'SELECT ARRAY[c.consumer, c.message_id] FROM %s c WHERE (c.consumer, c.message_id) > ($1, $2)
          ORDER BY c.consumer, c.message_id OFFSET $3 - 1 LIMIT 1', oldest) INTO last USING first[1], first[2], at_most;
@@ -1216,73 +1642,36 @@ BEGIN
     EXECUTE format('SELECT min(c.claimed_at), max(c.claimed_at), array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
     INTO packed_from, packed_to, hashes USING ring.salt;
     IF hashes IS NOT NULL THEN
+        run := @extschema@._inbox_allocate_run();
         pages := cardinality(hashes) / 500 + 1;
         INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages)
         VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to, @extschema@._inbox_write_pages(run, pages, hashes), pages);
     END IF;
+    IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN     -- the first step, or the table is not restored yet
+        ring.packed_claims := 0;
+    END IF;
     UPDATE @extschema@.inbox_claim_ring r SET
+        packed_claims = ring.packed_claims + coalesce(cardinality(hashes), 0),
         packed_to = last, packed_at = CASE WHEN last IS NULL THEN clock_timestamp() END
     WHERE r.generation = ring.generation;
     RETURN true;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
 END $$;
 
--- Merges runs, some pages at a time. A run is merged with all newer ones when these have as many claims together. So a
--- billion claims are in about ten runs, and each claim is written six times. A run that covers a longer time would keep expired claims.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
+-- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If it has gained
+-- some, a dump was restored into it, and packing starts again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
-DECLARE
-    free    integer := @extschema@._inbox_free_run(true);
-    quarter interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
-    merging @extschema@.inbox_claim_run;
-    source  @extschema@.inbox_claim_run;
-    first   bigint;
-    last    bigint;
-    part    bytea[];
-    hashes  bytea[] := '{}';
-    written bigint;
 BEGIN
-    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
-    IF NOT FOUND THEN
-        WITH newer AS (
-            SELECT r.*, row_number() OVER w AS runs, sum(r.claims) OVER w AS total,
-                min(r.claimed_from) OVER w AS first, max(r.claimed_to) OVER w AS last, max(r.claimed_to - r.claimed_from) OVER w AS longest
-            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY'
-            WINDOW w AS (ORDER BY r.generation DESC, r.claimed_to DESC, r.id))
-        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
-        SELECT free, 'MERGING', max(n.generation), min(n.claimed_from), max(n.claimed_to), 0,
-            sum(n.claims)::bigint / 500 + 1, array_agg(n.id), sum(n.claims)::bigint / at_most + 1, 0
-        FROM newer n
-        WHERE n.runs <= (
-            SELECT max(o.runs) FROM newer o
-            WHERE o.runs >= 3 AND 2 * o.claims <= o.total AND o.last - o.first <= greatest(quarter, o.longest))
-        HAVING count(*) > 0 AND free IS NOT NULL
-        RETURNING r.* INTO merging;
-    END IF;
-    IF merging.id IS NULL THEN
+    IF @extschema@._inbox_count_oldest(ring, @extschema@._inbox_statement_timeout() * 500) > ring.packed_claims THEN
+        UPDATE @extschema@.inbox_claim_ring r SET packed_at = NULL WHERE r.generation = ring.generation;
         RETURN false;
     END IF;
-
-    first := merging.merged * merging.pages / merging.slices;
-    last := (merging.merged + 1) * merging.pages / merging.slices - 1;
-    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
-        EXECUTE format($query$
-            SELECT array_agg(h.hash)
-            FROM @extschema@.inbox_packed_%s p
-            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
-            WHERE p.page BETWEEN $1 * $4 / $3 AND ($2 + 1) * $4 / $3 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $1 AND $2
-              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $5)
-            $query$, source.id) INTO part USING first, last, merging.pages, source.pages, source.generation;
-        hashes := hashes || part;
-    END LOOP;
-
-    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
-    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, merged = r.merged + 1 WHERE r.id = merging.id;
-    IF merging.merged + 1 = merging.slices THEN
-        UPDATE @extschema@.inbox_claim_run r SET
-            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
-        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
-    END IF;
-    RETURN true;
+    RETURN ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs() AND NOT EXISTS (
+        SELECT FROM @extschema@.inbox_claim_run r
+        WHERE r.state = 'READY' AND r.generation >= ring.generation - 2 AND NOT @extschema@._inbox_is_intact(r));
 END $$;
 
 -- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
@@ -1293,20 +1682,18 @@ DECLARE
     old_timeout text;
     has_worked  boolean := false;
 BEGIN
-    IF NOT @extschema@._inbox_is_full(ring) AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
+    IF NOT @extschema@._inbox_is_full(ring) AND ring.runs IS NULL THEN
         RETURN false;
     END IF;
+    -- A step that is cancelled would be repeated for ever. Ten claims take about a tenth of a millisecond.
+    at_most := greatest(500, least(at_most, @extschema@._inbox_statement_timeout() * 10));
     old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
     -- Keeps rotations away, and a second step at the same time.
     SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation FOR NO KEY UPDATE;
-    IF FOUND THEN
-        BEGIN
-            has_worked := @extschema@._inbox_pack_claims(ring, at_most);
-        EXCEPTION
-            WHEN lock_not_available THEN     -- somebody is changing an old claim, so the ring cannot rotate anyway
-                has_worked := false;
-        END;
-        has_worked := has_worked OR @extschema@._inbox_merge_runs(at_most);
+    -- If the lists differ, only one of the two tables has been restored so far.
+    IF FOUND AND ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs() THEN
+        has_worked := @extschema@._inbox_packing_is_due(ring) AND @extschema@._inbox_pack_claims(ring, at_most)
+            OR @extschema@._inbox_merge_runs(at_most);
         -- Do not wait until the old tables are emptied: a dump can miss their rows, but have the list from before.
         UPDATE @extschema@.inbox_claim_ring r SET runs = @extschema@._inbox_ready_runs()
         WHERE r.generation = ring.generation AND r.runs IS DISTINCT FROM @extschema@._inbox_ready_runs();
@@ -1321,7 +1708,7 @@ END $$;
 
 -- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
 -- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
--- is enough that the claims of the other one are packed. The minute is for pg_dump, which locks tables after its snapshot.
+-- is enough that the claims of the other one are packed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
@@ -1332,114 +1719,161 @@ BEGIN
         CASE
             WHEN NOT @extschema@._inbox_is_full(ring) THEN NULL
             WHEN ring.oldest_sealed_at = '-infinity' THEN '-infinity'
-            ELSE ring.packed_at + interval '1 minute'
+            ELSE ring.packed_at
         END);
 END $$;
 
--- Returns the runs whose tables can be emptied: expired ones, and those that were merged before the snapshot of any dump. What is in
--- inbox_claim_kept is deleted before its claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs() RETURNS SETOF @extschema@.inbox_claim_run
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    now       timestamptz := clock_timestamp();
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
+-- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its claim. Otherwise
+-- it would belong to the next claim of the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_kept_claims(claimed_to timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN QUERY SELECT r.* FROM @extschema@.inbox_claim_run r
-    WHERE r.state = 'REPLACED' AND r.changed_at < now - interval '1 minute'
-       OR r.state = 'READY' AND r.claimed_to < now - retention
-          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= r.claimed_to)
-          AND NOT EXISTS (     -- a new run could take its table
-              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= claimed_to);
 END $$;
 
--- If it is time, empties the oldest table of the ring and makes it the current one. Also empties the tables of old runs. Gives up if
--- another transaction is in the way. If this has locked the ring, new claims wait until this transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(OUT rotated boolean, OUT has_locked boolean)
+-- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds them in runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_rotate(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring)
+        OR @extschema@._inbox_has_readers(('@extschema@.inbox_claim_' || (ring.generation + 1) % 3)::regclass)
+    THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_has_expired(ring.oldest_sealed_at) THEN
+        RETURN ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at);
+    ELSIF ring.packed_at IS NULL THEN
+        RETURN false;
+    END IF;
+    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a restore.
+    RETURN @extschema@._inbox_is_visible_to_all(
+            (SELECT r.xmin FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation), ring.packed_at)
+        AND @extschema@._inbox_packing_is_complete(ring);
+END $$;
+
+-- Returns the runs that nobody needs: expired ones, and those whose claims every snapshot finds in a merged run.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_run[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- If the lists differ, only one of the two tables has been restored so far.
+    IF ring.runs IS DISTINCT FROM @extschema@._inbox_ready_runs() THEN
+        RETURN '{}';
+    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN     -- Citus has none, and cannot run the next statement
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(
+        SELECT r FROM @extschema@.inbox_claim_run r
+        WHERE CASE
+            WHEN EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources))
+                THEN false     -- a new run could take its table
+            WHEN @extschema@._inbox_has_expired(r.claimed_to) THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
+            ELSE r.state = 'REPLACED' AND @extschema@._inbox_is_visible_to_all(r.xmin, r.changed_at) AND NOT EXISTS (
+                SELECT FROM @extschema@.inbox_claim_run m
+                WHERE m.state = 'READY' AND m.claimed_from <= r.claimed_from AND m.claimed_to >= r.claimed_to
+                  AND NOT @extschema@._inbox_is_intact(m))
+        END AND NOT @extschema@._inbox_has_readers(('@extschema@.inbox_packed_' || r.id)::regclass));
+END $$;
+
+-- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();     -- all claims were committed before this
+    oldest regclass := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+BEGIN
+    -- A restore does not pass the gate. Only with this lock is it certain that none has just filled the table.
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', oldest);
+    IF ring.oldest_sealed_at = '-infinity' AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
+        ring.oldest_sealed_at := now;     -- the age of these claims is unknown
+    ELSIF ring.packed_at IS NOT NULL AND ring.packed_claims = 0 AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
+        ring.packed_at := NULL;
+    ELSIF ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at) THEN
+        PERFORM @extschema@._inbox_empty_table(oldest);
+        DELETE FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
+            SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
+        ring.generation := ring.generation + 1;
+        ring.oldest_sealed_at := ring.sealed_at;
+        ring.sealed_at := now;
+        ring.packed_to := NULL;
+        ring.packed_at := NULL;
+        ring.packed_claims := NULL;
+    END IF;
+    RETURN ring;
+END $$;
+
+-- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether it has rotated.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
+    seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    run  @extschema@.inbox_claim_run;
+BEGIN
+    IF ring IS DISTINCT FROM seen THEN     -- two rotations in a row would delete new claims
+        RETURN false;
+    END IF;
+    FOREACH run IN ARRAY old_runs LOOP
+        DELETE FROM @extschema@.inbox_claim_run r
+        WHERE r = run AND (r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to))
+          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+        IF FOUND THEN
+            PERFORM @extschema@._inbox_empty_table(('@extschema@.inbox_packed_' || run.id)::regclass);
+            ring.runs := @extschema@._inbox_ready_runs();
+        END IF;
+    END LOOP;
+    IF rotates THEN
+        ring := @extschema@._inbox_rotate(ring);
+    END IF;
+    -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
+    ring.salt := coalesce(ring.salt, gen_random_uuid());
+    DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation <= seen.generation;
+    INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
+    RETURN ring.generation > seen.generation;
+END $$;
+
+-- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If it has locked the
+-- ring, new claims wait until this transaction ends. The arguments are the columns of inbox_housekeeping_status.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
+    INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    rotates     boolean := @extschema@._inbox_may_rotate(ring);
+    old_runs    @extschema@.inbox_claim_run[] := @extschema@._inbox_old_runs(ring);
+    timeout     integer := @extschema@._inbox_gate_timeout(gate_failures);
+    adapts      boolean := @extschema@._inbox_gate_adapts();
     old_timeout text;
-    now         timestamptz;
-    due         timestamptz;
-    next        text;
-    has_rows    boolean := false;
-    run         @extschema@.inbox_claim_run;
 BEGIN
     rotated := false;
     has_locked := false;
-    -- A transaction does not wait for its own lock, so it must not rotate after it has written a claim.
-    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring) AND NOT EXISTS (SELECT FROM @extschema@._inbox_old_runs()) OR EXISTS (
-        SELECT FROM pg_locks l
-        WHERE l.pid = pg_backend_pid() AND l.relation = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row')
+    IF NOT rotates AND cardinality(old_runs) = 0
+        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL     -- a new salt would hide the packed claims
+        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the longest timeout is
+        -- stuck, and waiting for it again would only stall the others.
+        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
     THEN
         RETURN;
     END IF;
+    gate_failures := gate_failures + 1;
+    IF adapts AND timeout = @extschema@._inbox_gate_timeout(gate_failures) THEN
+        gate_holders := ARRAY(SELECT h.holder FROM @extschema@._inbox_gate_holders() h);
+    END IF;
 
-    -- An error in this block releases its locks immediately.
-    BEGIN
-        old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
-        LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
-        now := clock_timestamp();     -- all claims were committed before this
-        ring := @extschema@._inbox_read_ring();
-        IF ring IS NULL THEN     -- only the schema of inbox.sql was restored
-            INSERT INTO @extschema@.inbox_claim_ring AS r VALUES (0, '-infinity', '-infinity') RETURNING r.* INTO ring;
+    old_timeout := @extschema@._inbox_set_lock_timeout(timeout::text);
+    LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
+    gate_failures := 0;
+    gate_holders := NULL;
+    rotated := @extschema@._inbox_empty_chosen(ring, rotates, old_runs);
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    has_locked := true;
+EXCEPTION     -- this releases the locks at once
+    WHEN lock_not_available OR deadlock_detected THEN
+        NULL;
+    WHEN internal_error THEN
+        IF NOT SQLERRM ^@ 'failure on connection' THEN     -- this is how Citus reports a lock timeout on another node
+            RAISE;
         END IF;
-
-        FOR run IN SELECT * FROM @extschema@._inbox_old_runs() LOOP
-            EXECUTE format('LOCK TABLE @extschema@.inbox_packed_%s IN ACCESS EXCLUSIVE MODE NOWAIT', run.id);
-            EXECUTE format('TRUNCATE @extschema@.inbox_packed_%s', run.id);
-            DELETE FROM @extschema@.inbox_claim_run r WHERE r.id = run.id;
-        END LOOP;
-
-        -- Another transaction may have just rotated the ring. Citus cannot compute this time in a condition with a table.
-        due := @extschema@._inbox_next_rotation(ring);
-        IF now >= due AND (ring.packed_at IS NOT NULL OR NOT EXISTS (
-            SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= ring.oldest_sealed_at))
-        THEN
-            -- Do not wait for this lock. New claims are already waiting at the gate, and a parallel pg_dump fails if another
-            -- session waits for an exclusive lock on a table that it is dumping.
-            next := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
-            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', next);
-            IF ring.oldest_sealed_at = '-infinity' THEN
-                EXECUTE format('SELECT EXISTS (SELECT FROM %s)', next) INTO has_rows;
-            END IF;
-            IF has_rows THEN
-                -- A dump is being restored, and the ring's row is still missing. The age of these claims is unknown.
-                ring.oldest_sealed_at := now;
-            ELSE
-                EXECUTE format('TRUNCATE %s', next);
-                DELETE FROM @extschema@.sequenced_message m
-                WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-                    SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
-                rotated := true;
-            END IF;
-        END IF;
-
-        -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
-        DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation;
-        IF rotated THEN
-            ring.generation := ring.generation + 1;
-            ring.oldest_sealed_at := ring.sealed_at;
-            ring.sealed_at := now;
-            ring.packed_to := NULL;
-            ring.packed_at := NULL;
-        END IF;
-        ring.runs := @extschema@._inbox_ready_runs();
-        INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
-        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-        has_locked := true;
-    EXCEPTION
-        WHEN lock_not_available THEN
-            rotated := false;
-        WHEN internal_error THEN
-            -- This is how Citus reports a lock timeout on another node.
-            IF NOT SQLERRM ^@ 'failure on connection' THEN
-                RAISE;
-            END IF;
-            rotated := false;
-    END;
 END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_rotate();
 
 -- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
@@ -1447,10 +1881,11 @@ LANGUAGE plpgsql AS $$
 DECLARE
     ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
     claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();     -- false during a restore
     removed        bigint;
 BEGIN
     DELETE FROM @extschema@.inbox_claim_returned b
-    WHERE b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    WHERE has_all_runs AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
     WITH expired AS (
         DELETE FROM @extschema@.inbox_claim_kept c
         WHERE c.ctid = ANY (ARRAY(
@@ -1462,6 +1897,73 @@ BEGIN
         WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED')
     SELECT count(*) INTO removed FROM expired;
     RETURN removed;
+END $$;
+-- Finds what is wrong with the ring and its runs.
+
+-- Returns the tables of the ring and its runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_tables() RETURNS SETOF regclass
+LANGUAGE sql STABLE AS $$
+    SELECT ('@extschema@.inbox_claim_' || name)::regclass FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
+    UNION ALL SELECT ('@extschema@.inbox_packed_' || i)::regclass FROM generate_series(0, 19) AS i $$;
+
+-- Housekeeping would pack only the claims that it sees, but TRUNCATE ignores row-level security.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_row_security() RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    hidden regclass := (SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE row_security_active(t::oid) LIMIT 1);
+BEGIN
+    IF hidden IS NOT NULL THEN
+        RAISE insufficient_privilege USING
+            MESSAGE = format('row-level security can hide claims in %s from this role', hidden),
+            HINT = 'Disable it for the tables of the inbox, or use a role with BYPASSRLS.';
+    END IF;
+END $$;
+
+-- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then joined as a
+-- whole. Of a large one, each row reads its page.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring) RETURNS TABLE (consumer text, message_id text)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    row_count bigint := (SELECT count(*) FROM @extschema@._inbox_plain_claim c WHERE c.place < 3);
+    searches  text;
+BEGIN
+    SELECT string_agg(format('SELECT h.*, %s AS generation FROM hashed h WHERE ', r.generation) || format(
+        CASE WHEN r.claims < 20 * row_count
+            THEN 'h.hash IN (SELECT substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) FROM @extschema@.inbox_packed_%s p)'
+            ELSE 'position(h.hash IN @extschema@._inbox_read_page(%s, @extschema@._inbox_page(h.hash, %s))) > 0'
+        END, r.id, r.pages), ' UNION ALL ')
+    INTO searches FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY';
+    RETURN QUERY EXECUTE format($query$
+        WITH hashed AS MATERIALIZED (
+            SELECT c.consumer, c.message_id, @extschema@._inbox_hash($1, c.consumer, c.message_id) AS hash
+            FROM @extschema@._inbox_plain_claim c WHERE c.place NOT IN ($2, 3))
+        SELECT DISTINCT f.consumer, f.message_id FROM (%s) AS f
+        WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation)
+        $query$, searches) USING ring.salt, ((ring.generation + 1) % 3)::integer;
+END $$;
+
+-- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one snapshot, which
+-- keeps housekeeping from emptying what it needs. It blocks no claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems() RETURNS TABLE (problem text, consumer text, message_id text)
+LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
+    runs bigint[] := @extschema@._inbox_ready_runs();
+BEGIN
+    PERFORM set_config('enable_seqscan', 'on', true);     -- the installation turns it off in every SET clause
+    PERFORM @extschema@._inbox_check_row_security();
+    RETURN QUERY
+        SELECT 'claimed twice', c.consumer, c.message_id FROM @extschema@._inbox_plain_claim c
+        WHERE c.place < 3 GROUP BY c.consumer, c.message_id HAVING count(*) > 1;
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF ring.runs IS DISTINCT FROM runs THEN
+        RETURN QUERY VALUES ('the ring does not list the runs that exist', 'inbox_claim_ring', NULL);
+    ELSIF runs IS NOT NULL THEN     -- Citus never packs claims, and cannot do this
+        RETURN QUERY
+            SELECT 'packed claims are missing', 'inbox_packed_' || r.id, NULL FROM @extschema@.inbox_claim_run r
+            WHERE r.state <> 'REPLACED' AND @extschema@._inbox_lacks_claims(r);
+        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id FROM @extschema@._inbox_rows_in_runs(ring) AS p;
+    END IF;
 END $$;
 -- Claims of both kinds. For a plain consumer, "type" is its name and the instance is NULL.
 
@@ -3677,34 +4179,19 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_drop_sequence IS 'drops the declaration of a sequence that has no instances';
 DROP FUNCTION IF EXISTS @extschema@._inbox_declare_type(text, jsonb), @extschema@._inbox_check_order(text);
--- Retention: ends and deletes sequence instances, deletes dead letters, and rotates the ring.
+-- Housekeeping: ends and deletes sequence instances, deletes dead letters, and rotates and packs the ring.
 
--- Other joins than nested loops would read all instances or all claims.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
-RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
+    batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
 DECLARE
-    now        timestamptz := clock_timestamp();
-    instance   @extschema@.sequence_instance;
-    ended      bigint[];
-    kept       bigint;
-    has_locked boolean;
+    now      timestamptz := clock_timestamp();
+    instance @extschema@.sequence_instance;
+    ended    bigint[];
+    kept     bigint;
 BEGIN
-    IF (batch_size >= 1) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('batch_size must be at least 1: %s', batch_size),
-            'It limits how many instances and dead letters one call ends or deletes.', 'Leave it out for the default.');
-    END IF;
     closed := 0;
     expired := 0;
-    removed := 0;
-    rotated := false;
-    more := false;
-    IF pg_is_in_recovery() THEN
-        RETURN NEXT;
-        RETURN;
-    END IF;
-
     -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
     LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
     kept := @extschema@._inbox_keep_streams(batch_size);
@@ -3733,18 +4220,105 @@ BEGIN
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
-        @extschema@._inbox_remove_kept_claims(batch_size)) >= batch_size;
-    SELECT e.rotated, e.has_locked INTO rotated, has_locked FROM @extschema@._inbox_empty_tables() AS e;
-    -- If the ring is locked, new claims wait until this transaction ends. So the next call goes on.
-    more := more OR CASE
-        WHEN has_locked THEN EXISTS (SELECT FROM @extschema@.inbox_claim_run)
-        ELSE @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500)
-    END;
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size)) >= batch_size;
+END $$;
+
+-- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims into a table that
+-- it takes for sealed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_replica() RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT pg_is_in_recovery() OR EXISTS (
+        SELECT FROM pg_subscription_rel s WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_housekeeping(failures integer, holders text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    DELETE FROM @extschema@.inbox_housekeeping_status s
+    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders) VALUES (now, failures, holders)
+    ON CONFLICT DO NOTHING;
+END $$;
+
+-- Other joins than nested loops would read all instances or all claims.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
+RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+DECLARE
+    failures   integer;
+    holders    text[];
+    has_locked boolean := false;
+    waits_long boolean;
+BEGIN
+    IF (batch_size >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('batch_size must be at least 1: %s', batch_size),
+            'It limits how many instances and dead letters one call ends or deletes.', 'Leave it out for the default.');
+    END IF;
+    SELECT 0, 0, 0, false, false INTO closed, expired, removed, rotated, more;
+    IF @extschema@._inbox_is_replica() THEN
+        RETURN NEXT;
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_row_security();
+    SELECT s.gate_failures, s.gate_holders INTO failures, holders
+    FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
+    failures := coalesce(failures, 0);
+
+    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a claim.
+    waits_long := failures > 0 AND @extschema@._inbox_gate_adapts();
+    IF waits_long THEN
+        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+    END IF;
+    IF NOT has_locked THEN
+        SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
+        FROM @extschema@._inbox_expire_messages(batch_size) AS e;
+        more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
+    END IF;
+    IF NOT waits_long THEN
+        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+    END IF;
+
+    -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
+    IF has_locked THEN
+        more := more OR waits_long OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    ELSIF @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500) THEN
+        more := true;
+    END IF;
+    PERFORM @extschema@._inbox_note_housekeeping(failures, holders);
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
     'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each call';
+
+-- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF (time_limit >= '0') IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('time_limit must not be negative or NULL: %s', time_limit),
+            'After this time, no further batch is started.', 'Leave it out for the default.');
+    END IF;
+    RETURN clock_timestamp() + least(time_limit, @extschema@._inbox_statement_timeout() * interval '1 ms' / 3);
+END $$;
+
+-- A procedure that commits cannot have a SET clause, so this runs with the caller's search_path.
+CREATE OR REPLACE PROCEDURE @extschema@.inbox_run_housekeeping(time_limit interval DEFAULT '50 seconds')
+LANGUAGE plpgsql AS $$
+DECLARE
+    deadline pg_catalog.timestamptz := @extschema@._inbox_housekeeping_deadline(time_limit);
+    has_more boolean;
+BEGIN
+    LOOP
+        SELECT h.more INTO has_more FROM @extschema@.inbox_housekeeping() AS h;
+        COMMIT;
+        EXIT WHEN NOT has_more OR pg_catalog.clock_timestamp() OPERATOR(pg_catalog.>=) deadline;
+    END LOOP;
+END $$;
+COMMENT ON PROCEDURE @extschema@.inbox_run_housekeeping IS
+    'calls inbox_housekeeping() and commits, until nothing is left to do or the time limit is reached';
 -- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in UTF-8.
 
 -- There are no statistics.
@@ -3964,6 +4538,95 @@ BEGIN
         ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;     -- also for a subscription
     END IF;
 END $$;
+-- The view of the settings, and of what housekeeping did last.
+
+-- Each round of the worker updates the row. The fill factor leaves room for that on the page.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
+    singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
+    installed_at  timestamptz NOT NULL DEFAULT clock_timestamp(),
+    last_run_at   timestamptz,
+    last_error    text,
+    last_error_at timestamptz,
+    failures      integer NOT NULL DEFAULT 0,
+    next_run_at   timestamptz
+) WITH (fillfactor = 50);
+COMMENT ON TABLE @extschema@.inbox_worker_status IS 'What the background worker did last in this database; empty without the extension';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
+    'when the extension was created; the worker starts a few rounds later';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_run_at IS 'when the worker last ran';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the newest error happened';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
+
+-- The view reads the tables through functions, because Citus cannot combine a table with a function that reads others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_worker_status() RETURNS @extschema@.inbox_worker_status
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    status @extschema@.inbox_worker_status;
+BEGIN
+    SELECT s.* INTO status FROM @extschema@.inbox_worker_status s WHERE s.singleton;
+    RETURN status;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_housekeeping_status() RETURNS @extschema@.inbox_housekeeping_status
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    status @extschema@.inbox_housekeeping_status;
+BEGIN
+    SELECT s.* INTO status FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
+    RETURN status;
+END $$;
+
+CREATE OR REPLACE VIEW @extschema@.inbox_settings AS
+SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS preloaded,
+    coalesce(@extschema@._inbox_read_setting('housekeeping')::boolean, false) AS housekeeping,
+    @extschema@._inbox_read_setting('housekeeping_interval')::interval AS housekeeping_interval,
+    @extschema@._inbox_read_setting('housekeeping_batch_size')::integer AS housekeeping_batch_size,
+    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''), '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
+    @extschema@._inbox_read_setting('claim_retention')::interval AS claim_retention,
+    @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
+    @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
+    @extschema@._inbox_read_setting('notify')::boolean AS notify,
+    (r.generation % 3)::integer AS current_table,
+    nullif(r.sealed_at, '-infinity') AS current_since,
+    r.generation AS rotations,
+    nullif(@extschema@._inbox_next_rotation(r), '-infinity') AS next_rotation_at,
+    w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at,
+    @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
+    h.ran_at AS last_housekeeping_at, coalesce(h.gate_failures, 0) AS rotation_failures
+FROM @extschema@._inbox_read_ring() AS r
+CROSS JOIN @extschema@._inbox_read_worker_status() AS w
+CROSS JOIN @extschema@._inbox_read_housekeeping_status() AS h;
+COMMENT ON VIEW @extschema@.inbox_settings IS
+    'One row: the settings of this session, the ring, and what housekeeping did last';
+COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS
+    'the library is in shared_preload_libraries, so the background worker runs';
+COMMENT ON COLUMN @extschema@.inbox_settings.current_table IS 'the table of the ring that takes new claims';
+COMMENT ON COLUMN @extschema@.inbox_settings.current_since IS 'since when; NULL: since the beginning';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotations IS 'how often the ring has been rotated';
+COMMENT ON COLUMN @extschema@.inbox_settings.next_rotation_at IS 'when the ring can be rotated next; NULL: now';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_error IS 'the newest error of the background worker';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping IS 'the background worker is enabled';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_interval IS
+    'how often the background worker starts a round, and its time limit in each database';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_batch_size IS 'the batch_size of the background worker';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS 'the databases of the background worker; NULL: all';
+COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS 'how long a claim in the ring protects against duplicates';
+COMMENT ON COLUMN @extschema@.inbox_settings.dead_letter_retention IS 'how long a dead letter is kept';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_lock_timeout IS
+    'how long a rotation may block new claims; the default grows after failed attempts';
+COMMENT ON COLUMN @extschema@.inbox_settings.notify IS 'NOTIFY announces messages that are ready';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_run_at IS 'when the background worker last ran';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_error_at IS 'when that error happened';
+COMMENT ON COLUMN @extschema@.inbox_settings.failures IS 'how many rounds of the background worker in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_settings.next_run_at IS 'after a failure: when the background worker tries again';
+COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
+    'the size of the current table from which older claims are packed';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
+    'when inbox_housekeeping() last ran, whoever called it; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring have timed out';
 -- Views, inbox_lookup() and inbox_check().
 
 CREATE OR REPLACE VIEW @extschema@.inbox_claims AS

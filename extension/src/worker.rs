@@ -1,13 +1,14 @@
 //! The background worker, which does housekeeping if the library is in `shared_preload_libraries`.
 //!
 //! A launcher wakes up every `housekeeping_interval` and starts a worker for each database, one
-//! after the other. The worker calls `_inbox_work()` until nothing is left to do, and exits. So no
+//! after the other. The worker calls `_inbox_work()` until nothing is left to do, or for one
+//! interval at most, so that a backlog in one database does not starve the others. Then it exits: no
 //! session is connected between two rounds, and nothing prevents DROP DATABASE. On a standby, the
 //! launcher starts after the promotion.
 
 use std::ffi::CStr;
 use std::panic::AssertUnwindSafe;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pgrx::bgworkers::{
     BackgroundWorker, BackgroundWorkerBuilder, BgWorkerStartTime, DynamicBackgroundWorker,
@@ -23,6 +24,9 @@ const RESTART: Duration = Duration::from_secs(10);
 
 /// How often the launcher checks whether a worker has ended. Usually the end wakes it up.
 const POLL: Duration = Duration::from_secs(1);
+
+/// How long a worker waits for a lock, such as that of a migration, while the other databases wait for it.
+const LOCK_TIMEOUT: &CStr = c"10s";
 
 /// Registers the launcher if the postmaster is loading the library.
 pub fn register() {
@@ -49,12 +53,18 @@ pub extern "C-unwind" fn sequential_inbox_launcher_main(_arg: pg_sys::Datum) {
     BackgroundWorker::connect_worker_to_spi(None, None);
     loop {
         reload_if_asked();
+        let start = Instant::now();
         if settings::housekeeping() && !run_round() {
             break;
         }
         // A reload during the round does not wake the launcher from the pause that follows.
         reload_if_asked();
-        if !BackgroundWorker::wait_latch(Some(settings::housekeeping_interval())) {
+        // After a long round there is probably a backlog, so the next one starts sooner.
+        let interval = settings::housekeeping_interval();
+        let pause = interval
+            .saturating_sub(start.elapsed())
+            .max(interval.min(POLL));
+        if !BackgroundWorker::wait_latch(Some(pause)) {
             break;
         }
     }
@@ -177,16 +187,26 @@ pub extern "C-unwind" fn sequential_inbox_worker_main(database: pg_sys::Datum) {
     let database = pg_sys::Oid::from(database.value() as u32);
     BackgroundWorker::connect_worker_to_spi_by_oid(Some(database), None);
     // The worker is a superuser, so the search_path that the database's owner has set must not
-    // apply to it. SAFETY: the texts are NUL-terminated.
+    // apply to it.
+    set(c"search_path", c"pg_catalog, pg_temp");
+    set(c"lock_timeout", LOCK_TIMEOUT);
+    // Postgres does not apply this timeout to a worker, but housekeeping would take smaller steps.
+    set(c"statement_timeout", c"0");
+    let start = Instant::now();
+    while run_batch() && start.elapsed() < settings::housekeeping_interval() {}
+}
+
+/// Sets a parameter for the rest of this process.
+fn set(name: &CStr, value: &CStr) {
+    // SAFETY: the texts are NUL-terminated.
     unsafe {
         pg_sys::SetConfigOption(
-            c"search_path".as_ptr(),
-            c"pg_catalog, pg_temp".as_ptr(),
+            name.as_ptr(),
+            value.as_ptr(),
             pg_sys::GucContext::PGC_USERSET,
             pg_sys::GucSource::PGC_S_SESSION,
         );
     }
-    while run_batch() {}
 }
 
 /// Does one batch in its own transaction, and returns whether there is more to do.

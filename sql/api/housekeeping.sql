@@ -1,31 +1,16 @@
--- Retention: ends and deletes sequence instances, deletes dead letters, and rotates the ring.
+-- Housekeeping: ends and deletes sequence instances, deletes dead letters, and rotates and packs the ring.
 
--- Other joins than nested loops would read all instances or all claims.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
-RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
+    batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
 DECLARE
-    now        timestamptz := clock_timestamp();
-    instance   @extschema@.sequence_instance;
-    ended      bigint[];
-    kept       bigint;
-    has_locked boolean;
+    now      timestamptz := clock_timestamp();
+    instance @extschema@.sequence_instance;
+    ended    bigint[];
+    kept     bigint;
 BEGIN
-    IF (batch_size >= 1) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('batch_size must be at least 1: %s', batch_size),
-            'It limits how many instances and dead letters one call ends or deletes.', 'Leave it out for the default.');
-    END IF;
     closed := 0;
     expired := 0;
-    removed := 0;
-    rotated := false;
-    more := false;
-    IF pg_is_in_recovery() THEN
-        RETURN NEXT;
-        RETURN;
-    END IF;
-
     -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
     LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
     kept := @extschema@._inbox_keep_streams(batch_size);
@@ -54,15 +39,102 @@ BEGIN
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
-        @extschema@._inbox_remove_kept_claims(batch_size)) >= batch_size;
-    SELECT e.rotated, e.has_locked INTO rotated, has_locked FROM @extschema@._inbox_empty_tables() AS e;
-    -- If the ring is locked, new claims wait until this transaction ends. So the next call goes on.
-    more := more OR CASE
-        WHEN has_locked THEN EXISTS (SELECT FROM @extschema@.inbox_claim_run)
-        ELSE @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500)
-    END;
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size)) >= batch_size;
+END $$;
+
+-- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims into a table that
+-- it takes for sealed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_replica() RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT pg_is_in_recovery() OR EXISTS (
+        SELECT FROM pg_subscription_rel s WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_housekeeping(failures integer, holders text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    DELETE FROM @extschema@.inbox_housekeeping_status s
+    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders) VALUES (now, failures, holders)
+    ON CONFLICT DO NOTHING;
+END $$;
+
+-- Other joins than nested loops would read all instances or all claims.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
+RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+DECLARE
+    failures   integer;
+    holders    text[];
+    has_locked boolean := false;
+    waits_long boolean;
+BEGIN
+    IF (batch_size >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('batch_size must be at least 1: %s', batch_size),
+            'It limits how many instances and dead letters one call ends or deletes.', 'Leave it out for the default.');
+    END IF;
+    SELECT 0, 0, 0, false, false INTO closed, expired, removed, rotated, more;
+    IF @extschema@._inbox_is_replica() THEN
+        RETURN NEXT;
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_row_security();
+    SELECT s.gate_failures, s.gate_holders INTO failures, holders
+    FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
+    failures := coalesce(failures, 0);
+
+    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a claim.
+    waits_long := failures > 0 AND @extschema@._inbox_gate_adapts();
+    IF waits_long THEN
+        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+    END IF;
+    IF NOT has_locked THEN
+        SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
+        FROM @extschema@._inbox_expire_messages(batch_size) AS e;
+        more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
+    END IF;
+    IF NOT waits_long THEN
+        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+    END IF;
+
+    -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
+    IF has_locked THEN
+        more := more OR waits_long OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    ELSIF @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500) THEN
+        more := true;
+    END IF;
+    PERFORM @extschema@._inbox_note_housekeeping(failures, holders);
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
     'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each call';
+
+-- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF (time_limit >= '0') IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('time_limit must not be negative or NULL: %s', time_limit),
+            'After this time, no further batch is started.', 'Leave it out for the default.');
+    END IF;
+    RETURN clock_timestamp() + least(time_limit, @extschema@._inbox_statement_timeout() * interval '1 ms' / 3);
+END $$;
+
+-- A procedure that commits cannot have a SET clause, so this runs with the caller's search_path.
+CREATE OR REPLACE PROCEDURE @extschema@.inbox_run_housekeeping(time_limit interval DEFAULT '50 seconds')
+LANGUAGE plpgsql AS $$
+DECLARE
+    deadline pg_catalog.timestamptz := @extschema@._inbox_housekeeping_deadline(time_limit);
+    has_more boolean;
+BEGIN
+    LOOP
+        SELECT h.more INTO has_more FROM @extschema@.inbox_housekeeping() AS h;
+        COMMIT;
+        EXIT WHEN NOT has_more OR pg_catalog.clock_timestamp() OPERATOR(pg_catalog.>=) deadline;
+    END LOOP;
+END $$;
+COMMENT ON PROCEDURE @extschema@.inbox_run_housekeeping IS
+    'calls inbox_housekeeping() and commits, until nothing is left to do or the time limit is reached';

@@ -9,25 +9,47 @@
 --
 -- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
 
+-- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any bytes in a
+-- SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_portable_bytes(value text) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN convert_to(value, 'UTF8');
+EXCEPTION
+    WHEN character_not_in_repertoire OR untranslatable_character THEN
+        RETURN decode('ff', 'hex') || convert_to(value, getdatabaseencoding());
+END $$;
+
 -- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
 -- personal data.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
 LANGUAGE sql STABLE
-RETURN substring(sha256(uuid_send(salt) || convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')) FOR 12);
+RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
+    WHEN 'UTF8' THEN convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')
+    ELSE @extschema@._inbox_portable_bytes(type) || decode('00', 'hex') || @extschema@._inbox_portable_bytes(key)
+END) FOR 12);
 
 -- Returns the page of a hash. The first 4 bytes count.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
 LANGUAGE sql IMMUTABLE
 RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
 
--- Returns a page of a run.
+-- Returns a page of a run. Each table has a statement of its own, so that its plan is cached.
 DO $$
 BEGIN
-    EXECUTE format(
-        'CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
-        LANGUAGE plpgsql STABLE AS %L', (
-        SELECT 'BEGIN CASE run ' || string_agg(format(
-            'WHEN %s THEN RETURN (SELECT p.hashes FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place); ', i), '') || 'ELSE RETURN NULL; END CASE; END'
+    EXECUTE format($create$
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
+        LANGUAGE plpgsql STABLE AS $body$
+        DECLARE
+            content bytea;
+        BEGIN
+            CASE run %s END CASE;
+            IF NOT FOUND THEN
+                PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
+            END IF;
+            RETURN content;
+        END $body$ $create$, (
+        SELECT string_agg(format('WHEN %s THEN SELECT p.hashes INTO content FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place;', i), ' ')
         FROM generate_series(0, 19) AS i));
 END $$;
 
@@ -42,7 +64,7 @@ BEGIN
     -- expect to read the whole table, and compile the statement.
     IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
         RETURN QUERY
-            SELECT k.key, r.claimed_from, r.claimed_to
+            SELECT DISTINCT ON (k.key) k.key, r.claimed_from, r.claimed_to
             FROM @extschema@.inbox_claim_run r
             CROSS JOIN (
                 SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
@@ -127,18 +149,10 @@ DECLARE
     hash bytea := (
         SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
 BEGIN
+    IF hash IS NULL THEN     -- a ring without its row has packed nothing
+        RETURN;
+    END IF;
     PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
     INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
     ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
-END $$;
-
--- Returns what inbox_claim_ring stores about the runs.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
-BEGIN
-    RETURN (
-        SELECT array_agg(n.number ORDER BY r.id, n.place)
-        FROM @extschema@.inbox_claim_run r
-        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
-        WHERE r.state = 'READY');
 END $$;

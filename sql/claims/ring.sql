@@ -1,4 +1,4 @@
--- Claims of plain consumers, in a ring of three tables.
+-- Claims of plain consumers and streams, in a ring of three tables.
 --
 -- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
 -- claims as for a billion. The lock of inbox_claim_ring is the gate: a claim holds it in ROW SHARE mode until its
@@ -7,16 +7,29 @@
 --
 -- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
 
--- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied after this
+-- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or rewritten after this
 -- transaction's snapshot.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_enter_ring() RETURNS bigint
 LANGUAGE plpgsql AS $$
+DECLARE
+    newest bigint;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
+        PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
+        PERFORM @extschema@._inbox_check_snapshot('@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
     END IF;
-    RETURN (SELECT max(r.generation) FROM @extschema@.inbox_claim_ring r);
+    SELECT max(r.generation) INTO newest FROM @extschema@.inbox_claim_ring r;
+    IF newest IS NOT NULL THEN
+        RETURN newest;
+    ELSIF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'inbox_claim_ring is empty, but the inbox has packed claims',
+            DETAIL = 'Packed claims cannot be found without the salt in its row.',
+            HINT = 'Restore the row, or forget all claims with inbox_reset().';
+    END IF;
+    RETURN 0;
 END $$;
 
 -- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is none.
@@ -56,55 +69,89 @@ BEGIN
         r.runs IS NOT NULL
     INTO current_table, sealed_xmax, has_runs
     FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF NOT FOUND THEN     -- the ring has no row
+        RETURN @extschema@._inbox_insert_plain_claims(type, ARRAY[key]) <> '{}';
+    END IF;
     -- If xmax is not 0, another transaction may be deleting the claim.
     IF sealed_xmax = 0 OR sealed_xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, key) THEN
         RETURN false;
     ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
         RETURN false;
     ELSIF current_table = 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key) ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key) ON CONFLICT DO NOTHING;
     ELSE
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key) ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
 END $$;
 
--- Does the same for many messages, in the given order. Returns those whose claims were inserted.
+-- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another transaction is giving
+-- one of them back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claim  record;
+    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
+BEGIN
+    -- With "= ANY (keys)", a plan that was made for an empty table could read all claims of the consumer.
+    FOR claim IN
+        SELECT s.key, s.xmax
+        FROM (
+            SELECT k.key, coalesce(
+                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
+            FROM unnest(keys) AS k (key)
+            OFFSET 0) AS s     -- so that Postgres looks each message up once
+        WHERE s.xmax IS NOT NULL
+    LOOP
+        IF claim.xmax = 0 OR @extschema@._inbox_lock_plain_claim(type, claim.key) THEN
+            sealed := sealed || claim.key;
+        END IF;
+    END LOOP;
+    RETURN sealed;
+END $$;
+
+-- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims were inserted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer := @extschema@._inbox_enter_ring() % 3;
-    claim         record;
     duplicates    text[];
     inserted      text[];
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
     END IF;
-
-    duplicates := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
-    FOR claim IN
-        SELECT k.key, coalesce(
-            (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
-            (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
-            (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
-        FROM unnest(keys) AS k (key)
-    LOOP
-        IF claim.xmax = 0 OR claim.xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, claim.key) THEN
-            duplicates := duplicates || claim.key;
-        END IF;
-    END LOOP;
+    duplicates := @extschema@._inbox_find_sealed(type, keys, current_table);
     IF duplicates <> '{}' THEN
         keys := ARRAY(SELECT key COLLATE "C" FROM unnest(keys) AS key EXCEPT SELECT unnest(duplicates) ORDER BY 1);
     END IF;
 
-    EXECUTE format($query$
-        WITH inserted AS (
-            INSERT INTO @extschema@.inbox_claim_%s AS c (consumer, message_id) SELECT $1, key FROM unnest($2) AS key
+    IF current_table = 0 THEN
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_0 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
-        SELECT array_agg(i.message_id) FROM inserted i $query$, current_table) INTO inserted USING type, keys;
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    ELSIF current_table = 1 THEN
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_1 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    ELSE
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_2 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    END IF;
     RETURN coalesce(inserted, '{}');
 END $$;
 
@@ -206,11 +253,17 @@ SELECT *, 3 FROM @extschema@.inbox_claim_kept;
 COMMENT ON VIEW @extschema@._inbox_plain_claim IS
     'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
 
+-- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
 BEGIN
     SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF NOT FOUND THEN
+        ring.generation := 0;
+        ring.sealed_at := '-infinity';
+        ring.oldest_sealed_at := '-infinity';
+    END IF;
     RETURN ring;
 END $$;

@@ -2,7 +2,7 @@
 
 -- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
 -- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
--- is enough that the claims of the other one are packed. The minute is for pg_dump, which locks tables after its snapshot.
+-- is enough that the claims of the other one are packed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
@@ -13,114 +13,161 @@ BEGIN
         CASE
             WHEN NOT @extschema@._inbox_is_full(ring) THEN NULL
             WHEN ring.oldest_sealed_at = '-infinity' THEN '-infinity'
-            ELSE ring.packed_at + interval '1 minute'
+            ELSE ring.packed_at
         END);
 END $$;
 
--- Returns the runs whose tables can be emptied: expired ones, and those that were merged before the snapshot of any dump. What is in
--- inbox_claim_kept is deleted before its claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs() RETURNS SETOF @extschema@.inbox_claim_run
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    now       timestamptz := clock_timestamp();
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
+-- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its claim. Otherwise
+-- it would belong to the next claim of the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_kept_claims(claimed_to timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN QUERY SELECT r.* FROM @extschema@.inbox_claim_run r
-    WHERE r.state = 'REPLACED' AND r.changed_at < now - interval '1 minute'
-       OR r.state = 'READY' AND r.claimed_to < now - retention
-          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= r.claimed_to)
-          AND NOT EXISTS (     -- a new run could take its table
-              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= claimed_to);
 END $$;
 
--- If it is time, empties the oldest table of the ring and makes it the current one. Also empties the tables of old runs. Gives up if
--- another transaction is in the way. If this has locked the ring, new claims wait until this transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(OUT rotated boolean, OUT has_locked boolean)
+-- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds them in runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_rotate(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring)
+        OR @extschema@._inbox_has_readers(('@extschema@.inbox_claim_' || (ring.generation + 1) % 3)::regclass)
+    THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_has_expired(ring.oldest_sealed_at) THEN
+        RETURN ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at);
+    ELSIF ring.packed_at IS NULL THEN
+        RETURN false;
+    END IF;
+    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a restore.
+    RETURN @extschema@._inbox_is_visible_to_all(
+            (SELECT r.xmin FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation), ring.packed_at)
+        AND @extschema@._inbox_packing_is_complete(ring);
+END $$;
+
+-- Returns the runs that nobody needs: expired ones, and those whose claims every snapshot finds in a merged run.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_run[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- If the lists differ, only one of the two tables has been restored so far.
+    IF ring.runs IS DISTINCT FROM @extschema@._inbox_ready_runs() THEN
+        RETURN '{}';
+    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN     -- Citus has none, and cannot run the next statement
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(
+        SELECT r FROM @extschema@.inbox_claim_run r
+        WHERE CASE
+            WHEN EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources))
+                THEN false     -- a new run could take its table
+            WHEN @extschema@._inbox_has_expired(r.claimed_to) THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
+            ELSE r.state = 'REPLACED' AND @extschema@._inbox_is_visible_to_all(r.xmin, r.changed_at) AND NOT EXISTS (
+                SELECT FROM @extschema@.inbox_claim_run m
+                WHERE m.state = 'READY' AND m.claimed_from <= r.claimed_from AND m.claimed_to >= r.claimed_to
+                  AND NOT @extschema@._inbox_is_intact(m))
+        END AND NOT @extschema@._inbox_has_readers(('@extschema@.inbox_packed_' || r.id)::regclass));
+END $$;
+
+-- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();     -- all claims were committed before this
+    oldest regclass := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+BEGIN
+    -- A restore does not pass the gate. Only with this lock is it certain that none has just filled the table.
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', oldest);
+    IF ring.oldest_sealed_at = '-infinity' AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
+        ring.oldest_sealed_at := now;     -- the age of these claims is unknown
+    ELSIF ring.packed_at IS NOT NULL AND ring.packed_claims = 0 AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
+        ring.packed_at := NULL;
+    ELSIF ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at) THEN
+        PERFORM @extschema@._inbox_empty_table(oldest);
+        DELETE FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
+            SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
+        ring.generation := ring.generation + 1;
+        ring.oldest_sealed_at := ring.sealed_at;
+        ring.sealed_at := now;
+        ring.packed_to := NULL;
+        ring.packed_at := NULL;
+        ring.packed_claims := NULL;
+    END IF;
+    RETURN ring;
+END $$;
+
+-- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether it has rotated.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
+    seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    run  @extschema@.inbox_claim_run;
+BEGIN
+    IF ring IS DISTINCT FROM seen THEN     -- two rotations in a row would delete new claims
+        RETURN false;
+    END IF;
+    FOREACH run IN ARRAY old_runs LOOP
+        DELETE FROM @extschema@.inbox_claim_run r
+        WHERE r = run AND (r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to))
+          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+        IF FOUND THEN
+            PERFORM @extschema@._inbox_empty_table(('@extschema@.inbox_packed_' || run.id)::regclass);
+            ring.runs := @extschema@._inbox_ready_runs();
+        END IF;
+    END LOOP;
+    IF rotates THEN
+        ring := @extschema@._inbox_rotate(ring);
+    END IF;
+    -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
+    ring.salt := coalesce(ring.salt, gen_random_uuid());
+    DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation <= seen.generation;
+    INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
+    RETURN ring.generation > seen.generation;
+END $$;
+
+-- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If it has locked the
+-- ring, new claims wait until this transaction ends. The arguments are the columns of inbox_housekeeping_status.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
+    INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    rotates     boolean := @extschema@._inbox_may_rotate(ring);
+    old_runs    @extschema@.inbox_claim_run[] := @extschema@._inbox_old_runs(ring);
+    timeout     integer := @extschema@._inbox_gate_timeout(gate_failures);
+    adapts      boolean := @extschema@._inbox_gate_adapts();
     old_timeout text;
-    now         timestamptz;
-    due         timestamptz;
-    next        text;
-    has_rows    boolean := false;
-    run         @extschema@.inbox_claim_run;
 BEGIN
     rotated := false;
     has_locked := false;
-    -- A transaction does not wait for its own lock, so it must not rotate after it has written a claim.
-    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring) AND NOT EXISTS (SELECT FROM @extschema@._inbox_old_runs()) OR EXISTS (
-        SELECT FROM pg_locks l
-        WHERE l.pid = pg_backend_pid() AND l.relation = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row')
+    IF NOT rotates AND cardinality(old_runs) = 0
+        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL     -- a new salt would hide the packed claims
+        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the longest timeout is
+        -- stuck, and waiting for it again would only stall the others.
+        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
     THEN
         RETURN;
     END IF;
+    gate_failures := gate_failures + 1;
+    IF adapts AND timeout = @extschema@._inbox_gate_timeout(gate_failures) THEN
+        gate_holders := ARRAY(SELECT h.holder FROM @extschema@._inbox_gate_holders() h);
+    END IF;
 
-    -- An error in this block releases its locks immediately.
-    BEGIN
-        old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
-        LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
-        now := clock_timestamp();     -- all claims were committed before this
-        ring := @extschema@._inbox_read_ring();
-        IF ring IS NULL THEN     -- only the schema of inbox.sql was restored
-            INSERT INTO @extschema@.inbox_claim_ring AS r VALUES (0, '-infinity', '-infinity') RETURNING r.* INTO ring;
+    old_timeout := @extschema@._inbox_set_lock_timeout(timeout::text);
+    LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
+    gate_failures := 0;
+    gate_holders := NULL;
+    rotated := @extschema@._inbox_empty_chosen(ring, rotates, old_runs);
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    has_locked := true;
+EXCEPTION     -- this releases the locks at once
+    WHEN lock_not_available OR deadlock_detected THEN
+        NULL;
+    WHEN internal_error THEN
+        IF NOT SQLERRM ^@ 'failure on connection' THEN     -- this is how Citus reports a lock timeout on another node
+            RAISE;
         END IF;
-
-        FOR run IN SELECT * FROM @extschema@._inbox_old_runs() LOOP
-            EXECUTE format('LOCK TABLE @extschema@.inbox_packed_%s IN ACCESS EXCLUSIVE MODE NOWAIT', run.id);
-            EXECUTE format('TRUNCATE @extschema@.inbox_packed_%s', run.id);
-            DELETE FROM @extschema@.inbox_claim_run r WHERE r.id = run.id;
-        END LOOP;
-
-        -- Another transaction may have just rotated the ring. Citus cannot compute this time in a condition with a table.
-        due := @extschema@._inbox_next_rotation(ring);
-        IF now >= due AND (ring.packed_at IS NOT NULL OR NOT EXISTS (
-            SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= ring.oldest_sealed_at))
-        THEN
-            -- Do not wait for this lock. New claims are already waiting at the gate, and a parallel pg_dump fails if another
-            -- session waits for an exclusive lock on a table that it is dumping.
-            next := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
-            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', next);
-            IF ring.oldest_sealed_at = '-infinity' THEN
-                EXECUTE format('SELECT EXISTS (SELECT FROM %s)', next) INTO has_rows;
-            END IF;
-            IF has_rows THEN
-                -- A dump is being restored, and the ring's row is still missing. The age of these claims is unknown.
-                ring.oldest_sealed_at := now;
-            ELSE
-                EXECUTE format('TRUNCATE %s', next);
-                DELETE FROM @extschema@.sequenced_message m
-                WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-                    SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
-                rotated := true;
-            END IF;
-        END IF;
-
-        -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
-        DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation;
-        IF rotated THEN
-            ring.generation := ring.generation + 1;
-            ring.oldest_sealed_at := ring.sealed_at;
-            ring.sealed_at := now;
-            ring.packed_to := NULL;
-            ring.packed_at := NULL;
-        END IF;
-        ring.runs := @extschema@._inbox_ready_runs();
-        INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
-        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-        has_locked := true;
-    EXCEPTION
-        WHEN lock_not_available THEN
-            rotated := false;
-        WHEN internal_error THEN
-            -- This is how Citus reports a lock timeout on another node.
-            IF NOT SQLERRM ^@ 'failure on connection' THEN
-                RAISE;
-            END IF;
-            rotated := false;
-    END;
 END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_rotate();
 
 -- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
@@ -128,10 +175,11 @@ LANGUAGE plpgsql AS $$
 DECLARE
     ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
     claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();     -- false during a restore
     removed        bigint;
 BEGIN
     DELETE FROM @extschema@.inbox_claim_returned b
-    WHERE b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    WHERE has_all_runs AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
     WITH expired AS (
         DELETE FROM @extschema@.inbox_claim_kept c
         WHERE c.ctid = ANY (ARRAY(

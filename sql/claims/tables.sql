@@ -1,6 +1,6 @@
 -- The tables of the claim ring and of packed claims.
 
--- Claims of plain consumers are in a ring of three tables. New claims go to the current table, and the other two are
+-- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the other two are
 -- sealed. See ring.sql.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     consumer     text COLLATE "C" NOT NULL,
@@ -11,7 +11,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     attempts     integer,
     PRIMARY KEY (consumer, message_id)
 );
-COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
@@ -21,10 +21,11 @@ COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
 COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers: one of the three tables of the ring';
-COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
 
--- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it.
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at all
+-- means generation 0, too.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
     generation       bigint PRIMARY KEY,
     sealed_at        timestamptz NOT NULL,
@@ -42,10 +43,12 @@ ALTER TABLE @extschema@.inbox_claim_ring
     ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
     ADD COLUMN IF NOT EXISTS packed_at timestamptz,
     ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
-    ADD COLUMN IF NOT EXISTS runs bigint[];
+    ADD COLUMN IF NOT EXISTS runs bigint[],
+    ADD COLUMN IF NOT EXISTS packed_claims bigint;
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
     'consumer and message id of the last claim in the table that is emptied next that has been packed';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_claims IS 'how many claims of this table have been packed';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
 
@@ -91,7 +94,7 @@ COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: in how many steps it is made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: into how many parts its pages are divided';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
 
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
@@ -105,3 +108,15 @@ COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not co
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
 COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+
+-- Each housekeeping inserts a row and deletes the others. With an UPDATE, concurrent calls would wait for each other.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
+    ran_at        timestamptz PRIMARY KEY,
+    gate_failures integer NOT NULL,
+    gate_holders  text[]
+);
+COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS 'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.ran_at IS 'when the call ended';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS 'how many attempts in a row to lock the ring have timed out';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
+    'the virtual transactions that had claims when an attempt with the longest timeout began';

@@ -24,3 +24,10 @@ BEGIN
     PERFORM @extschema@._inbox_run_outside_script(g.statement::cstring) FROM unnest(grants) AS g (statement);
     PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
+
+-- pg_dump calls _inbox_check_dump(), and that calls the others.
+--
+-- A backup role, such as a member of pg_read_all_data, has no EXECUTE privileges. These functions show nothing that their caller
+-- cannot read without them.
+GRANT EXECUTE ON FUNCTION @extschema@._inbox_check_dump, @extschema@._inbox_read_setting, @extschema@._inbox_read_parameter,
+    @extschema@._inbox_default_settings TO PUBLIC;

@@ -18,18 +18,21 @@ DECLARE
     ring   @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
     sealed regclass[] := ARRAY['@extschema@.inbox_claim_' || (ring.generation + 1) % 3, '@extschema@.inbox_claim_' || (ring.generation + 2) % 3];
 BEGIN
-    IF isfinite(ring.sealed_at) IS NOT TRUE     -- there was no rotation, or a dump is being restored
+    IF isfinite(ring.sealed_at) IS NOT TRUE     -- there was no rotation
+        OR (SELECT count(*) FROM @extschema@.inbox_claim_ring) > 1     -- one row is from a dump, which may not be restored completely
         OR EXISTS (SELECT FROM @extschema@._inbox_filter f WHERE substring(f.page FOR 8) = timestamptz_send(ring.sealed_at))
-        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND 512 * 1048576     -- larger tables take too long
+        -- Larger tables take too long.
+        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND least(512 * 1048576, @extschema@._inbox_statement_timeout() * 4096)
                 -- A table gets a new file when it is emptied. While it has its first one, a dump may be filling it.
                 OR bool_or(pg_relation_size(s.id) > 0 AND pg_relation_filenode(s.id) = s.id) FROM unnest(sealed) AS s (id))
         OR @extschema@._inbox_enter_ring() <> ring.generation
+        OR NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3))     -- only dead rows
     THEN
         RETURN false;
     END IF;
     TRUNCATE @extschema@._inbox_filter;
     INSERT INTO @extschema@._inbox_filter (page)
-    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page) || string_agg(DISTINCT h.hash, '')
+    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page) || string_agg(DISTINCT h.hash, '' ORDER BY h.hash)
     FROM (
         SELECT c.pages, ((c.hash >> 32 & 4294967295) * c.pages >> 32)::integer AS page, substring(int8send(c.hash) FROM 5) AS hash
         FROM (

@@ -11,8 +11,10 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_packed, _inbox_plain_claim}'),
-    ('extension', 'state', '{_inbox_filter, inbox_worker_status}'),
-    ('extension', 'nothing', '{buffered_message, inbox_settings, inbox_stat}')
+    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
+    ('both', 'nothing', '{inbox_settings}'),
+    ('extension', 'state', '{_inbox_filter}'),
+    ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
 $$;
 
@@ -29,7 +31,8 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', (TABLE packed), NULL),
 
-    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status}', NULL),
+    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
+        inbox_housekeeping_status}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
@@ -37,7 +40,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
     ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
 
-    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run}', NULL),
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
     ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),

@@ -15,9 +15,9 @@ BEGIN
         RAISE WARNING 'the previous permutation has left contradictions: %', problems;
     END IF;
     TRUNCATE sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence, sequenced_message,
-        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned, inbox_claim_run, inbox_packed_0
-        RESTART IDENTITY;
-    UPDATE inbox_claim_ring SET generation = 0, sealed_at = '-infinity', oldest_sealed_at = '-infinity';
+        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned, inbox_claim_run, inbox_packed_0,
+        inbox_housekeeping_status RESTART IDENTITY;
+    UPDATE inbox_claim_ring SET generation = 0, sealed_at = '-infinity', oldest_sealed_at = '-infinity', runs = NULL;
     PERFORM inbox_declare_sequence('orders', '1 day',
         jsonb_build_array(declared('first'), declared('second', 'first'), declared('third', 'second')));
     PERFORM inbox_sequence('orders', 'order-1');

@@ -54,8 +54,5 @@ pub fn pack(session: &mut Session) {
     for _ in 0..12 {
         session.run("SELECT inbox_claim('other', gen_random_uuid())");
         session.run("SELECT inbox_housekeeping()");
-        session.run(
-            "UPDATE inbox_claim_ring SET packed_at = '2000-01-01' WHERE packed_at IS NOT NULL",
-        );
     }
 }

@@ -7,10 +7,6 @@ BEGIN
         PERFORM inbox_claim('other', gen_random_uuid());
         COMMIT;
         FOR step IN 1..5 LOOP
-            -- A minute passes.
-            UPDATE inbox_claim_ring SET packed_at = packed_at - interval '1 minute';
-            UPDATE inbox_claim_run SET changed_at = changed_at - interval '1 minute';
-            COMMIT;
             PERFORM inbox_housekeeping();
             COMMIT;
         END LOOP;
@@ -72,15 +68,18 @@ SELECT count(*) FROM inbox_claim_kept;
 
 -- The table of an expired run is not emptied while the run is merged. A new run could take it, and would be lost at the end.
 INSERT INTO inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
-    VALUES (18, 'READY', 0, '2000-01-01', '2000-01-01', 1, 1, NULL, NULL, NULL), (19, 'MERGING', 0, '2000-01-01', '2000-01-01', 0, 9, '{18}', 9, 0);
-CALL pack(1);
+    VALUES (18, 'READY', 0, '2000-01-01', '2000-01-01', 1, 1, NULL, NULL, NULL), (19, 'MERGING', 0, '2000-01-01', now(), 0, 9, '{18}', 9, 0);
+UPDATE inbox_claim_ring SET runs = _inbox_ready_runs();
+SELECT more FROM inbox_housekeeping(1);
 SELECT id, state FROM inbox_claim_run WHERE id > 17 ORDER BY id;
 CALL pack(5);
-SELECT count(*) FROM inbox_claim_run WHERE id > 17;
+SELECT count(*) FROM inbox_claim_run WHERE id = 18;
 UPDATE inbox_setting SET value = '64 MB' WHERE name = 'claim_table_size';
 CALL pack(4);
 UPDATE inbox_claim_run SET claimed_to = '2000-01-01';
 SELECT rotated FROM inbox_housekeeping();
 SELECT count(*) FROM inbox_claim_run;
+CALL inbox_run_housekeeping();
+SELECT count(*) FROM inbox_claim_returned;
 DROP TABLE ring_before;
 DROP PROCEDURE pack;

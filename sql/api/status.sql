@@ -1,0 +1,89 @@
+-- The view of the settings, and of what housekeeping did last.
+
+-- Each round of the worker updates the row. The fill factor leaves room for that on the page.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
+    singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
+    installed_at  timestamptz NOT NULL DEFAULT clock_timestamp(),
+    last_run_at   timestamptz,
+    last_error    text,
+    last_error_at timestamptz,
+    failures      integer NOT NULL DEFAULT 0,
+    next_run_at   timestamptz
+) WITH (fillfactor = 50);
+COMMENT ON TABLE @extschema@.inbox_worker_status IS 'What the background worker did last in this database; empty without the extension';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
+    'when the extension was created; the worker starts a few rounds later';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_run_at IS 'when the worker last ran';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the newest error happened';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
+
+-- The view reads the tables through functions, because Citus cannot combine a table with a function that reads others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_worker_status() RETURNS @extschema@.inbox_worker_status
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    status @extschema@.inbox_worker_status;
+BEGIN
+    SELECT s.* INTO status FROM @extschema@.inbox_worker_status s WHERE s.singleton;
+    RETURN status;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_housekeeping_status() RETURNS @extschema@.inbox_housekeeping_status
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    status @extschema@.inbox_housekeeping_status;
+BEGIN
+    SELECT s.* INTO status FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
+    RETURN status;
+END $$;
+
+CREATE OR REPLACE VIEW @extschema@.inbox_settings AS
+SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS preloaded,
+    coalesce(@extschema@._inbox_read_setting('housekeeping')::boolean, false) AS housekeeping,
+    @extschema@._inbox_read_setting('housekeeping_interval')::interval AS housekeeping_interval,
+    @extschema@._inbox_read_setting('housekeeping_batch_size')::integer AS housekeeping_batch_size,
+    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''), '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
+    @extschema@._inbox_read_setting('claim_retention')::interval AS claim_retention,
+    @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
+    @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
+    @extschema@._inbox_read_setting('notify')::boolean AS notify,
+    (r.generation % 3)::integer AS current_table,
+    nullif(r.sealed_at, '-infinity') AS current_since,
+    r.generation AS rotations,
+    nullif(@extschema@._inbox_next_rotation(r), '-infinity') AS next_rotation_at,
+    w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at,
+    @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
+    h.ran_at AS last_housekeeping_at, coalesce(h.gate_failures, 0) AS rotation_failures
+FROM @extschema@._inbox_read_ring() AS r
+CROSS JOIN @extschema@._inbox_read_worker_status() AS w
+CROSS JOIN @extschema@._inbox_read_housekeeping_status() AS h;
+COMMENT ON VIEW @extschema@.inbox_settings IS
+    'One row: the settings of this session, the ring, and what housekeeping did last';
+COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS
+    'the library is in shared_preload_libraries, so the background worker runs';
+COMMENT ON COLUMN @extschema@.inbox_settings.current_table IS 'the table of the ring that takes new claims';
+COMMENT ON COLUMN @extschema@.inbox_settings.current_since IS 'since when; NULL: since the beginning';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotations IS 'how often the ring has been rotated';
+COMMENT ON COLUMN @extschema@.inbox_settings.next_rotation_at IS 'when the ring can be rotated next; NULL: now';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_error IS 'the newest error of the background worker';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping IS 'the background worker is enabled';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_interval IS
+    'how often the background worker starts a round, and its time limit in each database';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_batch_size IS 'the batch_size of the background worker';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS 'the databases of the background worker; NULL: all';
+COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS 'how long a claim in the ring protects against duplicates';
+COMMENT ON COLUMN @extschema@.inbox_settings.dead_letter_retention IS 'how long a dead letter is kept';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_lock_timeout IS
+    'how long a rotation may block new claims; the default grows after failed attempts';
+COMMENT ON COLUMN @extschema@.inbox_settings.notify IS 'NOTIFY announces messages that are ready';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_run_at IS 'when the background worker last ran';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_error_at IS 'when that error happened';
+COMMENT ON COLUMN @extschema@.inbox_settings.failures IS 'how many rounds of the background worker in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_settings.next_run_at IS 'after a failure: when the background worker tries again';
+COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
+    'the size of the current table from which older claims are packed';
+COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
+    'when inbox_housekeeping() last ran, whoever called it; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring have timed out';

@@ -1,0 +1,67 @@
+-- Finds what is wrong with the ring and its runs.
+
+-- Returns the tables of the ring and its runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_tables() RETURNS SETOF regclass
+LANGUAGE sql STABLE AS $$
+    SELECT ('@extschema@.inbox_claim_' || name)::regclass FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
+    UNION ALL SELECT ('@extschema@.inbox_packed_' || i)::regclass FROM generate_series(0, 19) AS i $$;
+
+-- Housekeeping would pack only the claims that it sees, but TRUNCATE ignores row-level security.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_row_security() RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    hidden regclass := (SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE row_security_active(t::oid) LIMIT 1);
+BEGIN
+    IF hidden IS NOT NULL THEN
+        RAISE insufficient_privilege USING
+            MESSAGE = format('row-level security can hide claims in %s from this role', hidden),
+            HINT = 'Disable it for the tables of the inbox, or use a role with BYPASSRLS.';
+    END IF;
+END $$;
+
+-- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then joined as a
+-- whole. Of a large one, each row reads its page.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring) RETURNS TABLE (consumer text, message_id text)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    row_count bigint := (SELECT count(*) FROM @extschema@._inbox_plain_claim c WHERE c.place < 3);
+    searches  text;
+BEGIN
+    SELECT string_agg(format('SELECT h.*, %s AS generation FROM hashed h WHERE ', r.generation) || format(
+        CASE WHEN r.claims < 20 * row_count
+            THEN 'h.hash IN (SELECT substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) FROM @extschema@.inbox_packed_%s p)'
+            ELSE 'position(h.hash IN @extschema@._inbox_read_page(%s, @extschema@._inbox_page(h.hash, %s))) > 0'
+        END, r.id, r.pages), ' UNION ALL ')
+    INTO searches FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY';
+    RETURN QUERY EXECUTE format($query$
+        WITH hashed AS MATERIALIZED (
+            SELECT c.consumer, c.message_id, @extschema@._inbox_hash($1, c.consumer, c.message_id) AS hash
+            FROM @extschema@._inbox_plain_claim c WHERE c.place NOT IN ($2, 3))
+        SELECT DISTINCT f.consumer, f.message_id FROM (%s) AS f
+        WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation)
+        $query$, searches) USING ring.salt, ((ring.generation + 1) % 3)::integer;
+END $$;
+
+-- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one snapshot, which
+-- keeps housekeeping from emptying what it needs. It blocks no claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems() RETURNS TABLE (problem text, consumer text, message_id text)
+LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
+    runs bigint[] := @extschema@._inbox_ready_runs();
+BEGIN
+    PERFORM set_config('enable_seqscan', 'on', true);     -- the installation turns it off in every SET clause
+    PERFORM @extschema@._inbox_check_row_security();
+    RETURN QUERY
+        SELECT 'claimed twice', c.consumer, c.message_id FROM @extschema@._inbox_plain_claim c
+        WHERE c.place < 3 GROUP BY c.consumer, c.message_id HAVING count(*) > 1;
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF ring.runs IS DISTINCT FROM runs THEN
+        RETURN QUERY VALUES ('the ring does not list the runs that exist', 'inbox_claim_ring', NULL);
+    ELSIF runs IS NOT NULL THEN     -- Citus never packs claims, and cannot do this
+        RETURN QUERY
+            SELECT 'packed claims are missing', 'inbox_packed_' || r.id, NULL FROM @extschema@.inbox_claim_run r
+            WHERE r.state <> 'REPLACED' AND @extschema@._inbox_lacks_claims(r);
+        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id FROM @extschema@._inbox_rows_in_runs(ring) AS p;
+    END IF;
+END $$;

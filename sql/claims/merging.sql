@@ -1,0 +1,111 @@
+-- Merges runs, some pages at a time, because a claim must read one page of each run.
+
+-- Returns neighbouring runs to merge, or NULL.
+--
+-- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten runs, and each is
+-- written six times. A run expires with its newest claim, so it should cover a quarter of a retention at most, or one table of the
+-- ring. If packing has run out of tables, any two will do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    quarter   interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
+    is_urgent boolean := (SELECT count(*) >= 19 FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY');
+BEGIN
+    RETURN (
+        WITH ready AS (
+            SELECT r.*, row_number() OVER (ORDER BY r.generation, r.claims DESC, r.id) AS place
+            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND r.id <> ALL (damaged)),
+        neighbours AS (
+            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims, count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
+                min(r.generation) = max(r.generation) OR max(r.claimed_to) - min(r.claimed_from) <= quarter AS is_short
+            FROM ready a JOIN ready z ON z.place > a.place JOIN ready r ON r.place BETWEEN a.place AND z.place
+            GROUP BY a.place, z.place)
+        SELECT n.ids FROM neighbours n
+        WHERE n.is_short AND n.is_balanced OR is_urgent
+        ORDER BY n.is_short DESC, CASE WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
+        LIMIT 1);
+END $$;
+
+-- Creates the run that a merge will fill. Returns NULL if there is nothing to merge.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_begin() RETURNS @extschema@.inbox_claim_run
+LANGUAGE plpgsql AS $$
+DECLARE
+    chosen  integer[] := @extschema@._inbox_merge_candidates('{}');
+    merging @extschema@.inbox_claim_run;
+BEGIN
+    IF chosen IS NOT NULL THEN     -- only now is it worth counting
+        chosen := @extschema@._inbox_merge_candidates(ARRAY(
+            SELECT r.id FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
+    END IF;
+    IF chosen IS NOT NULL AND @extschema@._inbox_free_runs() <> '{}' THEN
+        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
+        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to), 0,
+            sum(s.claims)::bigint / 500 + 1, chosen, 1, 0
+        FROM @extschema@.inbox_claim_run s WHERE s.id = ANY (chosen)
+        RETURNING r.* INTO merging;
+    END IF;
+    RETURN merging;
+END $$;
+
+-- Returns the hashes that belong into some pages of the new run, or NULL if a source lacks claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(merging @extschema@.inbox_claim_run, first bigint, last bigint) RETURNS bytea[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    source       @extschema@.inbox_claim_run;
+    source_first bigint;
+    source_last  bigint;
+    part         bytea[];
+    hashes       bytea[] := '{}';
+BEGIN
+    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
+        source_first := first * source.pages / merging.pages;
+        source_last := (last + 1) * source.pages / merging.pages;
+        IF NOT @extschema@._inbox_is_intact(source, source_first, source_last) THEN
+            RETURN NULL;
+        END IF;
+        EXECUTE format($query$
+            SELECT array_agg(h.hash)
+            FROM @extschema@.inbox_packed_%s p
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            WHERE p.page BETWEEN $1 AND $2 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $4 AND $5
+              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
+            $query$, source.id) INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
+        hashes := hashes || part;
+    END LOOP;
+    RETURN hashes;
+END $$;
+
+-- Merges about at_most claims. Returns false if there is nothing that it can do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    merging @extschema@.inbox_claim_run;
+    first   bigint;
+    last    bigint;
+    hashes  bytea[];
+    written bigint;
+BEGIN
+    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
+    IF NOT FOUND THEN
+        merging := @extschema@._inbox_merge_begin();
+    END IF;
+    IF merging.id IS NULL OR NOT @extschema@._inbox_is_intact(merging) THEN
+        RETURN false;
+    END IF;
+
+    first := merging.merged * merging.pages / merging.slices;
+    last := least(first + at_most / 500, merging.pages) - 1;
+    hashes := @extschema@._inbox_merge_input(merging, first, last);
+    IF hashes IS NULL THEN
+        RETURN false;
+    END IF;
+    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
+    -- With one slice for each page, the next step can have another size.
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1 WHERE r.id = merging.id;
+    IF last + 1 = merging.pages THEN
+        UPDATE @extschema@.inbox_claim_run r SET
+            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
+        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
+    END IF;
+    RETURN true;
+END $$;

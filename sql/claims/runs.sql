@@ -1,0 +1,90 @@
+-- The tables of runs: allocates, writes and verifies them.
+
+-- Returns what inbox_claim_ring stores about the runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN (
+        SELECT array_agg(n.number ORDER BY r.id, n.place)
+        FROM @extschema@.inbox_claim_run r
+        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
+        WHERE r.state = 'READY');
+END $$;
+
+-- Returns the tables that no run uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
+LANGUAGE sql AS $$
+    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
+
+-- Truncates a table, or raises 55P03. It must not wait: new claims may be waiting at the gate, and a parallel pg_dump fails if another
+-- session waits for an exclusive lock on a table that it is dumping.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+    EXECUTE format('TRUNCATE %s', claims);
+END $$;
+
+-- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run that is gone.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    run   integer := (@extschema@._inbox_free_runs())[1];
+    pages regclass := '@extschema@.inbox_packed_' || run;
+BEGIN
+    IF pg_relation_size(pages) > 0 THEN
+        PERFORM @extschema@._inbox_empty_table(pages);
+    END IF;
+    RETURN run;
+END $$;
+
+-- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
+-- then it always fits into a block and leaves no room for another one, and the compiled code finds it without the index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    written bigint;
+BEGIN
+    EXECUTE format($query$
+        WITH written AS (
+            INSERT INTO @extschema@.inbox_packed_%s AS p (page, hashes)
+            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '' ORDER BY u.hash)
+            FROM unnest($2) AS u (hash) GROUP BY 1 ORDER BY 1
+            RETURNING length(p.hashes) / 12 AS hashes)
+        SELECT coalesce(sum(w.hashes), 0) FROM written w $query$, run) INTO written USING pages, hashes;
+    RETURN written;
+END $$;
+
+-- Whether all claims that were made until this time have expired.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+END $$;
+
+-- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete. Nobody needs
+-- those of an expired run, and a dump may lack them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lacks_claims(run @extschema@.inbox_claim_run) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    stored bigint;
+BEGIN
+    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id) INTO stored;
+    RETURN stored < run.claims AND NOT @extschema@._inbox_has_expired(run.claimed_to);
+END $$;
+
+-- The same question for a step of housekeeping, which must not read gigabytes. For a run of more than 16 MB, it is enough that the
+-- pages exist that the step needs: by default the last one written, which a restore loads last.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_pages boolean := false;
+BEGIN
+    IF run.pages > 2000 THEN
+        last := least(last, coalesce(run.merged * run.pages / run.slices, run.pages) - 1);
+        EXECUTE format('SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
+        INTO has_pages USING coalesce(first, last), last;
+    END IF;
+    RETURN has_pages OR NOT @extschema@._inbox_lacks_claims(run);
+END $$;

@@ -1,0 +1,52 @@
+-- What pg_dump saves of the extension: all tables, except the filter and the status of housekeeping.
+
+-- The dump condition of a table that housekeeping truncates. Returns true, or makes the dump fail if the table was emptied after its
+-- snapshot although the dump needs the claims. Housekeeping waits for the snapshots that it can see, but not every standby reports them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_dump(claims regclass) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    has_rows   boolean;
+    claimed_to timestamptz;     -- of the claims that the snapshot has in no other table
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = claims AND c.relfilenode <> pg_relation_filenode(c.oid)) THEN
+        RETURN true;
+    END IF;
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s)', claims) INTO has_rows;     -- VACUUM FULL keeps them
+    SELECT t.claimed_to INTO claimed_to
+    FROM (
+        SELECT 'inbox_packed_' || r.id, r.claimed_to FROM @extschema@.inbox_claim_run r WHERE r.state <> 'REPLACED'
+        UNION ALL
+        SELECT 'inbox_claim_' || (r.generation + v.ahead) % 3, v.sealed_at
+        FROM (SELECT o.* FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS r
+        CROSS JOIN LATERAL (VALUES (0, now()), (1, CASE WHEN r.packed_at IS NULL THEN r.oldest_sealed_at END), (2, r.sealed_at))
+            AS v (ahead, sealed_at)) AS t (name, claimed_to)
+    WHERE ('@extschema@.' || t.name)::regclass = claims;
+    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval THEN
+        RAISE serialization_failure USING
+            MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this dump', claims),
+            DETAIL = 'The dump would lack claims.',
+            HINT = 'Dump again. On a standby, set hot_standby_feedback = on.';
+    END IF;
+    RETURN true;
+END $$;
+
+SELECT pg_extension_config_dump('@extschema@.inbox_setting', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_type', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_message_type', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_instance', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_instance_id_seq', '');
+SELECT pg_extension_config_dump('@extschema@.sequential_inbox_idempotence', '');
+SELECT pg_extension_config_dump('@extschema@.sequenced_message', '');
+SELECT pg_extension_config_dump('@extschema@.sequenced_message_id_seq', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_ring', 'WHERE generation > 0');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_run', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_returned', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_kept', '');
+DO $$
+DECLARE
+    claims regclass;
+BEGIN
+    FOR claims IN SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE t::text ~ '[0-9]$' LOOP
+        PERFORM pg_extension_config_dump(claims, format('WHERE @extschema@._inbox_check_dump(%L)', claims));
+    END LOOP;
+END $$;
