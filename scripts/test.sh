@@ -81,8 +81,11 @@ other_checks() {
     scripts/assemble.sh sql/standalone/installer.sql >"$logs/inbox.sql"
     run "make inbox.sql has nothing to do" diff "$logs/inbox.sql" client/inbox.sql
     run "released scripts and symbols" scripts/check/released.sh
-    # A lint of our source, so one major is enough. Debian has the tool for this one.
-    [ "$PG" != "$default_major" ] || run "PL/pgSQL" scripts/check/plpgsql.sh
+    if [ "$PG" = "$default_major" ] || has_debian_server "$PG"; then
+        run "PL/pgSQL" scripts/check/plpgsql.sh
+    else
+        say "skipped: plpgsql_check, which conda-forge's Postgres $PG lacks" >"$logs/plpgsql.log"
+    fi
     run "SQL in the documentation" scripts/check/docs-sql.sh
     run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
     INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/sequences.md
@@ -104,6 +107,7 @@ else
     {
         run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh
         run "Chromium" scripts/setup/browser.sh
+        run "migration tools" scripts/setup/migration-tools.sh
         run "cargo-pgrx" install_cargo_pgrx
     } &>"$logs/setup.txt" &
     run "compiling the tests" cargo test "${other_crates[@]}" --no-run

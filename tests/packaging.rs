@@ -69,3 +69,27 @@ fn make_check_citus_says_what_is_missing() {
         assert!(errors.contains(message), "{errors}");
     }
 }
+
+/// Every script, and so `make install`, gets its Postgres from `common.sh`.
+#[test]
+fn the_installed_postgres_is_the_default() {
+    let server = Path::new(env!("CARGO_TARGET_TMPDIR")).join("postgres-17");
+    let mock = r#"mkdir -p "$1" && cd "$1"
+        printf '#!/bin/sh\n[ $1 = --bindir ] && dirname "$0" || echo PostgreSQL 17.2\n' >pg_config
+        touch postgres && chmod +x pg_config postgres"#;
+    let shell = |script: &str| {
+        let mut bash = Command::new("bash");
+        bash.args(["-ec", script, "bash"]).arg(&server);
+        let output = bash
+            .env_remove("PG")
+            .env_remove("PG_CONFIG")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    shell(mock);
+    let chosen = "PATH=$1:$PATH; . ../scripts/lib/common.sh; echo $PG";
+    assert_eq!(shell(chosen), "17\n");
+    assert_eq!(shell(&format!("PG=16; {chosen}")), "16\n");
+}

@@ -30,7 +30,23 @@ toml() { sed -n "/^\[$1\]\$/,/^\[/ s/^$2 = \"\(.*\)\"\$/\1/p" "$root/pgrx.toml";
 
 majors=$(sed -n 's/^\[pg\([0-9]*\)\]$/\1/p' "$root/pgrx.toml" | tr '\n' ' ')
 default_major=${majors%% *}
-PG=${PG:-$default_major}
+
+# Prints the major of the installed server: that of PG_CONFIG, or of the pg_config in the PATH, or else Debian's newest.
+installed_major() {
+    local candidate major
+    for candidate in "${PG_CONFIG:-}" pg_config; do
+        [ -x "$("$candidate" --bindir 2>/dev/null)/postgres" ] || continue
+        major=$("$candidate" --version | sed 's/^PostgreSQL \([0-9]*\).*/\1/')
+        [[ " $majors" != *" $major "* ]] || { say "$major" && return; }
+    done
+    for major in $(tac --separator=' ' <<<"$majors"); do
+        ! has_debian_server "$major" || { say "$major" && return; }
+    done
+    return 1
+}
+has_debian_server() { [ -x "$(dirname "$(toml "pg$1" pg_config)")/postgres" ]; }
+
+PG=${PG:-$(installed_major || say "$default_major")}
 [[ " $majors" == *" $PG "* ]] || fail "PG=$PG is not supported. pgrx.toml lists: $majors"
 feature=pg$PG
 

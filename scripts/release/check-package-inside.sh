@@ -80,13 +80,17 @@ while IFS= read -r old; do
     database=from_${old//[^a-z0-9]/_}
     sql postgres "CREATE DATABASE $database"
     sql "$database" "CREATE EXTENSION $extension VERSION '$old'"
-    expect t "$database" "SELECT inbox_claim('billing', 'evt-7')"
+    case $old in
+    # The functions of these versions need their own library.
+    0.[12].0) sql "$database" "INSERT INTO inbox_claim_0 (consumer, message_id) VALUES ('billing', 'evt-7')" ;;
+    *) expect t "$database" "SELECT inbox_claim('billing', 'evt-7')" ;;
+    esac
     sql "$database" "ALTER EXTENSION $extension UPDATE"
     expect "$version" "$database" "SELECT extversion FROM pg_extension WHERE extname = '$extension'"
     expect f "$database" "SELECT inbox_claim('billing', 'evt-7')"
     echo "upgraded: $old -> $version"
 done < <(sql postgres "SELECT version FROM pg_available_extension_versions
-    WHERE name = '$extension' AND version <> '$version' ORDER BY 1")
+    WHERE name = '$extension' AND version NOT IN ('$version', 'unpackaged') ORDER BY 1")
 
 # dpkg replaces files and never writes into them. So a running server keeps the library that it has loaded.
 started=$(sql postgres "SELECT pg_postmaster_start_time()")
@@ -106,7 +110,7 @@ fi
 
 # The tables stay in the database, and can be read without the library.
 start
-expect 1 postgres "SELECT count(*) FROM inbox_claim_0"
+expect 1 postgres "SELECT count(*) FROM (TABLE inbox_claim_0 UNION ALL TABLE inbox_claim_1 UNION ALL TABLE inbox_claim_2) AS c"
 if sql postgres "SELECT inbox_claim('billing', 'evt-8')" 2>/dev/null; then
     fail "the function works without its library"
 fi

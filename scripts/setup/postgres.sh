@@ -65,7 +65,7 @@ fi
 named=${PG_CONFIG:-}
 if ! find_postgres; then
     [ -z "$named" ] || fail "PG_CONFIG=$named is not a Postgres $PG with its headers, or you may not install into it"
-    if [ "$PG" = "$default_major" ]; then
+    if [ "$PG" = "$default_major" ] || has_debian_server "$PG"; then
         need_package "Postgres $PG with its headers" "postgresql-$PG" "postgresql-server-dev-$PG"
         find_postgres || fail "there is still no Postgres $PG with its headers"
     else

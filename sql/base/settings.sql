@@ -97,7 +97,7 @@ BEGIN
     statements := statements || current_query();
     IF statements IS NULL     -- a subscription
         OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'     -- a dump sets both
-        OR statements ~* 'inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
+        OR statements ~* '(copy|into)[[:space:]][^;(]*inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
     THEN
         DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
     END IF;

@@ -2,13 +2,18 @@
 -- upgrades make them so. They are revoked inside the script, and granted again outside of it.
 DO $$
 DECLARE
+    -- pg_dump calls the first of these, and that calls the others. They are for PUBLIC, because a backup role has no EXECUTE
+    -- privileges. They show nothing that their caller cannot read without them.
+    for_dumps text[] := ARRAY(
+        SELECT o.target FROM @extschema@._inbox_objects() o
+        WHERE o.name IN ('_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings'));
     affected  text[];
     grants    text[];
     everybody text;
     target    text;
 BEGIN
     PERFORM @extschema@._inbox_close_new_objects();
-    affected := ARRAY(
+    affected := for_dumps || ARRAY(
         SELECT DISTINCT o.target
         FROM @extschema@._inbox_objects() o
         JOIN pg_init_privs i ON (i.classoid, i.objoid) = (o.catalog, o.id)
@@ -21,13 +26,9 @@ BEGIN
     FOREACH target IN ARRAY affected LOOP
         EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', target, coalesce(everybody, 'PUBLIC'));
     END LOOP;
+    FOREACH target IN ARRAY for_dumps LOOP
+        EXECUTE format('GRANT EXECUTE ON %s TO PUBLIC', target);
+    END LOOP;
     PERFORM @extschema@._inbox_run_outside_script(g.statement::cstring) FROM unnest(grants) AS g (statement);
     PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
-
--- pg_dump calls _inbox_check_dump(), and that calls the others.
---
--- A backup role, such as a member of pg_read_all_data, has no EXECUTE privileges. These functions show nothing that their caller
--- cannot read without them.
-GRANT EXECUTE ON FUNCTION @extschema@._inbox_check_dump, @extschema@._inbox_read_setting, @extschema@._inbox_read_parameter,
-    @extschema@._inbox_default_settings TO PUBLIC;

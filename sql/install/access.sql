@@ -71,11 +71,15 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
     known (name) AS (SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
     -- A role that could run internal functions needs those behind each public function that it may call.
+    insider AS (
+        SELECT h.grantee, h.is_grantable FROM had h JOIN object o ON o.name = h.name AND o.is_internal
+        UNION
+        SELECT a.grantee, a.is_grantable FROM had_access a),
     caller AS (
-        SELECT h.grantee, o.access, bool_and(h.is_grantable) AS is_grantable
-        FROM had h JOIN object o ON o.name = h.name AND NOT o.is_internal AND h.privilege = 'EXECUTE'
-        WHERE h.grantee IN (SELECT i.grantee FROM had i JOIN object n ON n.name = i.name AND n.is_internal
-            UNION SELECT a.grantee FROM had_access a)
+        SELECT h.grantee, o.access, bool_and(h.is_grantable AND i.is_grantable) AS is_grantable
+        FROM had h
+        JOIN object o ON o.name = h.name AND NOT o.is_internal AND h.privilege = 'EXECUTE'
+        JOIN insider i ON i.grantee = h.grantee
         GROUP BY h.grantee, o.access)
     SELECT @extschema@._inbox_grant_statement(m.grantee, m.privilege, m.target, m.is_grantable)
     FROM (

@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Installs Django, Alembic, knex and PGlite for tests/install.
+
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+# shellcheck source=scripts/lib/examples.sh
+. scripts/lib/examples.sh
+
+install_python_libraries
+need_npm
+mkdir -p "$target/migration-tools"
+cd "$target/migration-tools" || exit
+ln -sfn "$venv" python
+cp "$root/tests/install/package.json" .
+cmp -s package.json installed.json || npm install --loglevel=error --no-audit --no-fund
+cp package.json installed.json
