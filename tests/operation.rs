@@ -373,6 +373,7 @@ fn g13_the_schema_can_be_renamed() {
              SELECT inbox_receive('a', '1', '1'), inbox_fail('billing', 'after'), inbox_next()",
         );
         rotate(&mut session);
+        cluster().run("pg_dump", [database.name()]).unwrap();
     }
 }
 

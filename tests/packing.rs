@@ -10,7 +10,7 @@ use std::{
 };
 
 use fastrand::Rng;
-use inbox_test_support::{Database, cluster, inbox::Session, start_cluster, wait_for};
+use inbox_test_support::{Database, inbox::Session, start_cluster, wait_for};
 use postgres::Error;
 
 const MESSAGES: usize = 2_000;
@@ -50,20 +50,8 @@ fn work(mut session: Session, mut rng: Rng, isolation: &str) -> Result<(), Error
     Ok(())
 }
 
-/// Lets the next call empty the tables whose claims are in runs now. Otherwise, that takes a minute.
-fn end_dumps(session: &mut Session) -> Result<(), Error> {
-    for step in [
-        "UPDATE inbox_claim_ring SET packed_at = '2000-01-01' WHERE packed_at IS NOT NULL",
-        "UPDATE inbox_claim_run SET changed_at = '2000-01-01' WHERE state = 'REPLACED'",
-    ] {
-        session.query(step, &[])?;
-    }
-    Ok(())
-}
-
-/// Packs or merges up to 500 claims as if each table was full, and each dump was long over.
+/// Packs or merges up to 500 claims as if each table was full.
 fn pack_some(session: &mut Session) -> Result<(), Error> {
-    end_dumps(session)?;
     session.query("SELECT inbox_housekeeping(1)", &[])?;
     Ok(())
 }
@@ -140,42 +128,6 @@ fn g1_packing_with_inbox_sql_loses_and_doubles_no_claim() {
     let database = Database::bare();
     database.execute(include_str!("../client/inbox.sql"));
     keeps_every_claim(&database);
-}
-
-/// `pg_dump` locks tables after its snapshot. What is emptied meanwhile is missing in the dump.
-#[test]
-fn g13_a_dump_has_the_claims_of_tables_that_are_emptied_after_its_snapshot() {
-    let database = Database::new();
-    set_up(&database);
-    let claims =
-        "SELECT count(*) FROM generate_series(1, 1500) AS n WHERE inbox_claim('billing', n::text)";
-    assert_eq!(database.value::<i64>(claims), 1500);
-    let mut session = Session::new(&database);
-    for can_empty in [
-        "SELECT count(packed_at) > 0 FROM inbox_claim_ring",
-        "SELECT count(*) > 0 FROM inbox_claim_run WHERE state = 'REPLACED'",
-    ] {
-        pack_until(&mut session, can_empty);
-        end_dumps(&mut session).unwrap();
-        let mut dump = Session::new(&database);
-        dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ");
-        let snapshot: String = dump.value("SELECT pg_export_snapshot()", &[]);
-        session.run("SELECT inbox_housekeeping(1)");
-        assert!(!session.value::<bool>(can_empty, &[]));
-
-        let file = cluster().socket_dir().join("dump");
-        let file = file.to_str().unwrap();
-        let snapshot = format!("--snapshot={snapshot}");
-        let options = ["--file", file, &snapshot, database.name()];
-        cluster().run("pg_dump", options).unwrap();
-        let restored = Database::bare();
-        let options = ["-X", "-q", "-v", "ON_ERROR_STOP=1", "-f", file];
-        let target = ["-d", restored.name()];
-        cluster()
-            .run("psql", options.iter().chain(&target))
-            .unwrap();
-        assert_eq!(restored.value::<i64>(claims), 0, "{can_empty}");
-    }
 }
 
 /// Nobody could give back such a claim any more if a consumer that gives up kept a lock.

@@ -122,6 +122,27 @@ fn g8_it_waits_longer_after_each_error() {
 }
 
 #[test]
+fn g8_a_backlog_in_one_database_does_not_starve_the_others() {
+    let (_busy, mut busy) = with_extension(shared());
+    busy.run(
+        "CREATE FUNCTION refill() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+             INSERT INTO public.sequence_instance (name, context_id, state, retain_until) VALUES ('s', gen_random_uuid(), 'CLOSED', '2000-01-01');
+             RETURN NULL;
+         END$$;
+         CREATE TRIGGER refill AFTER DELETE ON sequence_instance FOR EACH ROW EXECUTE FUNCTION refill()",
+    );
+    give_work(&mut busy, 1000);
+    wait_for("the worker to begin", || {
+        busy.value::<bool>("SELECT max(id) > 1000 FROM sequence_instance", &[])
+            .then_some(())
+    });
+    let (_other, mut other) = with_extension(shared());
+    other.run("TRUNCATE inbox_worker_status"); // as a cleaner of test databases does
+    wait_for_rounds(&mut other, 2);
+    busy.run("DROP TRIGGER refill ON sequence_instance");
+}
+
+#[test]
 fn g13_it_does_not_prevent_dropping() {
     let (_other, mut other) = with_extension(shared());
     for _ in 0..2 {

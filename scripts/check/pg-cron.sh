@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Schedules the job in docs/retention.md (the ```sql pg_cron blocks) on a new server with pg_cron, and waits until it has
-# run. Debian has pg_cron for its own Postgres only. Without pg_cron, this checks nothing.
+# run. Debian has pg_cron for its own Postgres only.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -17,8 +17,7 @@ install_pg_cron() {
 
 if [ -z "${PGHOST:-}" ]; then
     if ! available && ! { install_pg_cron && available; }; then
-        say "skipped: pg_cron is not installed for Postgres $PG ($package)"
-        exit 0
+        fail "pg_cron is not installed for Postgres $PG ($package)"
     fi
     cargo build --quiet --package throwaway-cluster
     exec "$target/debug/throwaway-cluster" run --no-fsync --preload=pg_cron \

@@ -4,6 +4,7 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+pub mod dump;
 pub mod filled;
 pub mod inbox;
 pub mod pgbouncer;
