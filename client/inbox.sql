@@ -82,16 +82,30 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_claim(text, uuid)',
         'inbox_claim(text, uuid, bigint)',
         'inbox_claim_batch(text, text[])',
+        'inbox_done()',
         'inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint)',
         'inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint)',
         'inbox_fail_message(bigint, text, interval)',
         'inbox_next(bigint, text[])',
+        'inbox_poll(text, integer, interval, integer, interval, text[], integer)',
+        'inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
+        'inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
+        'inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
+        'inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
         'inbox_sequence(text, text)',
         'inbox_sequence(text, uuid)',
+        'inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_try_claim(text, text)',
         'inbox_try_claim(text, text, bigint)',
         'inbox_try_claim(text, uuid)',
@@ -123,74 +137,163 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('public', 'owner', 'standalone', ARRAY[
         'inbox_version()']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_advance(sequence_instance, bigint)',
+        '_inbox_accept(sequence_type, sequenced_message, sequence_instance, bigint, text, text, text, boolean)',
+        '_inbox_admit(sequence_type, text, text, text, bigint, boolean)',
+        '_inbox_admit_delivery(sequence_type, text, sequenced_message, text[], text)',
+        '_inbox_advance(sequence_type, sequence_instance, bigint)',
+        '_inbox_annotate_claim(text, text, jsonb)',
+        '_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)',
+        '_inbox_arrival_claim(sequence_type, text, text, text)',
+        '_inbox_arrival_is_complete(sequence_type, bigint)',
+        '_inbox_arrival_releasable(sequence_type, bigint)',
+        '_inbox_arrival_retention()',
+        '_inbox_arrival_waits_for(sequence_type, bigint)',
+        '_inbox_as_text(bytea)',
+        '_inbox_backdating()',
+        '_inbox_backoff(integer, integer, interval)',
+        '_inbox_blame(sequence_type, sequenced_message, integer, interval)',
+        '_inbox_busy_instance(text, text)',
+        '_inbox_catch_up(sequence_type, sequence_instance)',
+        '_inbox_check_batch_size(text, integer)',
+        '_inbox_check_consumer(text)',
         '_inbox_check_content(bytea, bytea, jsonb)',
-        '_inbox_check_context(text)',
+        '_inbox_check_count(text, integer)',
+        '_inbox_check_delay(text, interval)',
+        '_inbox_check_duplicate(sequence_type, text, sequenced_message)',
         '_inbox_check_key(text, text, text, text)',
         '_inbox_check_limit(text, bigint, bigint, text)',
         '_inbox_check_position(text, bigint)',
+        '_inbox_check_retry_policy(integer, interval)',
         '_inbox_check_row_security()',
         '_inbox_check_snapshot(regclass[])',
         '_inbox_check_text(text, text, integer)',
+        '_inbox_check_type(text, text)',
         '_inbox_claim_batch(text, text[])',
+        '_inbox_claim_delivery(sequence_type, bigint, text, text[], text)',
+        '_inbox_claim_in_turn(bigint, text)',
+        '_inbox_claim_names(sequence_type, text, text, text)',
         '_inbox_claim_plain(text, text)',
         '_inbox_claim_sequenced(text, text, bigint)',
-        '_inbox_claim_stored(sequenced_message)',
+        '_inbox_claim_sorted(text, text[])',
+        '_inbox_claim_stored(sequence_type, sequenced_message)',
+        '_inbox_claiming_instance(text, text)',
+        '_inbox_clear_leases(bigint)',
+        '_inbox_close_instances(bigint[], interval)',
+        '_inbox_closed_retention(sequence_type)',
         '_inbox_condition_holds(jsonb, jsonb)',
+        '_inbox_conditions_are_complete(sequence_type, bigint)',
+        '_inbox_conditions_blocker(sequence_type, bigint, text, text)',
+        '_inbox_conditions_have_line(sequence_type)',
+        '_inbox_conditions_releasable(sequence_type, bigint, boolean)',
+        '_inbox_conditions_wait_for(sequence_type, bigint, text[])',
+        '_inbox_confirm_claim(sequence_type, text, text[], text)',
+        '_inbox_consumer_declaration(text)',
         '_inbox_count(text, text, text)',
+        '_inbox_count_decisions(boolean, text, text, bigint)',
         '_inbox_count_many(text, text, text, bigint)',
-        '_inbox_decide(sequence_instance, text, text, bigint, jsonb, text[], timestamp with time zone)',
+        '_inbox_decide(sequence_type, sequence_instance, text, text, bigint, boolean)',
+        '_inbox_declaration(text)',
+        '_inbox_declaration_for(text, text, text)',
+        '_inbox_decode_ranges(bigint[])',
         '_inbox_default_settings()',
-        '_inbox_delete_claim(text, text, bigint)',
+        '_inbox_delete_claim(sequence_type, text, text, bigint, boolean)',
         '_inbox_delete_plain_claim(text, text, boolean)',
-        '_inbox_end_of_line(bigint)',
-        '_inbox_end_of_run(bigint[], bigint)',
+        '_inbox_delivery(sequence_type, text, text, text, bytea, text, bigint, bytea, jsonb)',
+        '_inbox_describe_duplicate(sequence_type, text, sequenced_message)',
+        '_inbox_due_at(text, timestamp with time zone, timestamp with time zone)',
+        '_inbox_due_messages(text, text[], text[], integer, bigint[], bigint[])',
+        '_inbox_due_types(text[])',
+        '_inbox_encode_ranges(int8multirange)',
         '_inbox_enter_ring()',
-        '_inbox_fail(text, text, sequence_instance, bigint, text, interval, bytea, bytea, jsonb)',
+        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, text, interval)',
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, text, integer, interval, boolean)',
+        '_inbox_find_message(text, text, boolean)',
         '_inbox_find_packed(text, text[])',
         '_inbox_find_sealed(text, text[], integer)',
-        '_inbox_first_in_line(bigint)',
-        '_inbox_hand_out(sequence_instance)',
+        '_inbox_first_in_line(sequence_type, bigint)',
+        '_inbox_first_of_type(sequence_type, bigint, text)',
+        '_inbox_first_position(sequence_type)',
+        '_inbox_first_ready(bigint)',
+        '_inbox_forget_claim(sequence_type, text, text)',
+        '_inbox_given_position(sequence_type, bigint)',
+        '_inbox_guard_commit(boolean)',
+        '_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)',
+        '_inbox_hand_out_first(sequence_instance)',
         '_inbox_hand_out_plain(bigint)',
+        '_inbox_has_claims(text, boolean)',
         '_inbox_has_expired(timestamp with time zone)',
-        '_inbox_has_line(bigint, timestamp with time zone)',
+        '_inbox_has_line(sequence_type)',
+        '_inbox_has_positions(sequence_type)',
+        '_inbox_has_unfinished(bigint)',
         '_inbox_has_unique_key(regclass)',
         '_inbox_hash(uuid, text, text)',
-        '_inbox_insert_claim(text, text, bigint)',
+        '_inbox_insert_claim(sequence_type, text, text, bigint, text)',
         '_inbox_insert_plain_claim(text, text)',
         '_inbox_insert_plain_claims(text, text[])',
-        '_inbox_is_complete(sequence_instance)',
+        '_inbox_instance_expiry(sequence_type)',
+        '_inbox_is_claimed(sequence_type, text, text)',
+        '_inbox_is_claimed_as(text[], text)',
+        '_inbox_is_complete(sequence_type, bigint)',
         '_inbox_is_full(inbox_claim_ring)',
-        '_inbox_is_own_claim(text, text, bigint)',
+        '_inbox_is_guarded()',
+        '_inbox_is_own_claim(sequence_type, text, text, bigint)',
         '_inbox_is_own_write(xid)',
         '_inbox_is_packed(text, text)',
+        '_inbox_is_recording(sequence_type)',
         '_inbox_is_stored(text, text)',
         '_inbox_is_stream(text, text[])',
+        '_inbox_is_stream_name(text)',
+        '_inbox_is_substitute_id(text)',
+        '_inbox_is_untyped(sequence_type)',
         '_inbox_is_valid_key(text, text)',
         '_inbox_keep_claim(text, text, integer)',
+        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, text[], boolean, text)',
         '_inbox_keep_streams(integer)',
+        '_inbox_key_type(boolean, text, text, text)',
         '_inbox_lacks_claims(inbox_claim_run)',
-        '_inbox_lock_context(text, text, text)',
-        '_inbox_lock_contexts(text, text, bigint)',
+        '_inbox_lock_context(sequence_type, text)',
+        '_inbox_lock_declarations()',
         '_inbox_lock_given_instance(bigint)',
+        '_inbox_lock_heads(sequence_type, text, text[], integer)',
         '_inbox_lock_instance(bigint)',
         '_inbox_lock_instance_of(bigint)',
-        '_inbox_lock_line(text, text)',
+        '_inbox_lock_old_instance(text, text, text, text)',
         '_inbox_lock_plain_claim(text, text)',
-        '_inbox_mark_processed(text, text, bigint)',
-        '_inbox_mark_ready(bigint, bigint[])',
+        '_inbox_mark_processed(sequence_type, text, text, boolean)',
+        '_inbox_mark_ready(bigint[], bigint[])',
         '_inbox_may_be_complete(bigint, text)',
+        '_inbox_message_has_passed(bigint)',
         '_inbox_missing_types(bigint, jsonb, text[])',
-        '_inbox_move_line(bigint)',
+        '_inbox_new_message(text, text, bigint, bytea, bytea, jsonb)',
         '_inbox_next_rotation(inbox_claim_ring)',
+        '_inbox_no_payload()',
+        '_inbox_no_payload_text()',
+        '_inbox_notify(bigint[])',
+        '_inbox_open_line(sequence_type, sequence_instance)',
+        '_inbox_open_message(bigint)',
+        '_inbox_outlives_ring(sequence_type)',
+        '_inbox_overdue_reason(sequence_type)',
+        '_inbox_packed_claims(text, text)',
         '_inbox_page(bytea, bigint)',
         '_inbox_passed_types(bigint, text[])',
+        '_inbox_payload(bytea, text)',
+        '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
+        '_inbox_place_in_line(bigint, sequenced_message)',
+        '_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_portable_bytes(text)',
-        '_inbox_position_conflict(sequence_instance, text, text, bigint)',
+        '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)',
+        '_inbox_position_is_complete(sequence_type, bigint)',
+        '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)',
+        '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
+        '_inbox_position_releasable(sequence_instance)',
+        '_inbox_position_start(sequence_type, sequence_instance, bigint)',
+        '_inbox_position_waits_for(bigint)',
         '_inbox_processed_types(bigint, text[])',
+        '_inbox_put(sequence_type, text, text, sequenced_message)',
         '_inbox_raise_bad_messages(text)',
         '_inbox_raise_invalid(text, text, text)',
         '_inbox_raise_no_instance(bigint)',
+        '_inbox_raise_not_done()',
         '_inbox_raise_processed_here(text)',
         '_inbox_raise_undeclared(text, text)',
         '_inbox_read_housekeeping_status()',
@@ -200,49 +303,72 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_read_setting(text)',
         '_inbox_read_worker_status()',
         '_inbox_ready_runs()',
-        '_inbox_receive_by_arrival(text, text, text, text, boolean, bytea, bytea, jsonb)',
-        '_inbox_release_successors(sequence_instance, bigint)',
-        '_inbox_release_waiting(sequence_instance)',
-        '_inbox_reopen(sequence_instance)',
+        '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
+        '_inbox_receive_message(sequenced_message, text)',
+        '_inbox_releasable(sequence_type, sequence_instance, boolean)',
+        '_inbox_release_successors(sequence_type, sequence_instance, bigint)',
+        '_inbox_remember_attempts(text, text, boolean, integer)',
+        '_inbox_renew_claims(text, text[])',
+        '_inbox_reopen(sequence_type, sequence_instance)',
         '_inbox_replace_setting()',
-        '_inbox_requeue(sequence_instance, sequenced_message)',
-        '_inbox_requeue_due(sequence_instance)',
+        '_inbox_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_resolve_failure(text, text, bigint)',
         '_inbox_return_packed(text, text, bigint)',
         '_inbox_ring_has(text, text)',
-        '_inbox_ring_name(text, bigint)',
+        '_inbox_ring_name(sequence_type, text)',
         '_inbox_ring_problems()',
         '_inbox_ring_tables()',
         '_inbox_rows_in_runs(inbox_claim_ring)',
+        '_inbox_screen(sequence_type, text, text, sequenced_message, boolean)',
+        '_inbox_sequence_of(text)',
         '_inbox_set_lock_timeout(text)',
+        '_inbox_settle(sequence_type, sequence_instance)',
         '_inbox_shorten(text)',
-        '_inbox_store_failure(text, text, bigint, bigint, boolean, integer, text, timestamp with time zone, bytea, bytea, jsonb)',
-        '_inbox_store_message(text, text, sequence_instance, bigint, text, bytea, bytea, jsonb)',
+        '_inbox_store_failure(sequenced_message)',
+        '_inbox_store_message(sequenced_message)',
+        '_inbox_stored_copy(text, text[], text)',
         '_inbox_stores(bigint, text)',
+        '_inbox_stream_name(text)',
+        '_inbox_substitute_id(text, sequenced_message)',
         '_inbox_suspects()',
         '_inbox_sweep(text[])',
-        '_inbox_try_requeue(sequence_instance, sequenced_message)',
+        '_inbox_take(sequence_type, text, text, sequenced_message)',
+        '_inbox_try_hand_out(bigint, bigint)',
+        '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
+        '_inbox_type_of(text)',
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
-        '_inbox_waits_for(bigint, text[])']),
+        '_inbox_waits_for(bigint, text[])',
+        '_inbox_warn_of_missing_context(text, text)',
+        '_inbox_with_successors(bigint[], integer)',
+        '_inbox_without_content(sequenced_message)',
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message, text, interval, integer)']),
     ('internal', 'any', 'extension', ARRAY[
-        '_inbox_check_dump(regclass)',
-        '_inbox_message_has_passed(bigint)',
-        '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
+        '_inbox_check_dump(regclass)']),
     ('internal', 'any', 'uncompiled', ARRAY[
         '_inbox_try_claim(text, text, bigint)']),
     ('internal', 'operator', 'both', ARRAY[
         '_inbox_allocate_run()',
+        '_inbox_check_declaration(text, interval, jsonb, text, text, interval)',
         '_inbox_check_order(sequence_message_type[])',
         '_inbox_count_oldest(inbox_claim_ring, bigint)',
+        '_inbox_count_strings(jsonb)',
+        '_inbox_dissolve_line(bigint)',
         '_inbox_empty_chosen(inbox_claim_ring, boolean, inbox_claim_run[])',
         '_inbox_empty_table(regclass)',
         '_inbox_empty_tables(integer, text[])',
-        '_inbox_end_instance(bigint, text, boolean, text)',
+        '_inbox_end_instance(sequence_type, bigint, text, boolean, text)',
+        '_inbox_end_of_gap(sequence_type, sequence_instance)',
+        '_inbox_end_overdue_instances(integer)',
+        '_inbox_expire_claim_range(text, text, timestamp with time zone, integer)',
         '_inbox_expire_messages(integer)',
+        '_inbox_expire_stream_claims(integer)',
+        '_inbox_flags()',
+        '_inbox_force(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_free_runs()',
         '_inbox_gate_adapts()',
         '_inbox_gate_holders()',
         '_inbox_gate_timeout(integer)',
+        '_inbox_give_back_claims()',
         '_inbox_has_kept_claims(timestamp with time zone)',
         '_inbox_has_readers(regclass)',
         '_inbox_housekeeping_deadline(interval)',
@@ -263,14 +389,20 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_predecessors(jsonb, text)',
         '_inbox_read_type(text, jsonb)',
         '_inbox_read_types(text, jsonb)',
+        '_inbox_reconsider(sequence_type, sequence_instance)',
         '_inbox_refuse_to_strand(sequence_type, sequence_type)',
+        '_inbox_remember_types(text, sequence_type)',
         '_inbox_removable_instances(bigint[], integer)',
         '_inbox_remove_dead_letters(integer)',
         '_inbox_remove_kept_claims(integer)',
+        '_inbox_remove_leftovers(integer)',
         '_inbox_require_read_committed()',
         '_inbox_rotate(inbox_claim_ring)',
+        '_inbox_start_over(sequenced_message)',
         '_inbox_statement_timeout()',
         '_inbox_table_locks()',
+        '_inbox_was_stream(sequence_message_type[])',
+        '_inbox_write_declaration(sequence_type, sequence_type, sequence_message_type[])',
         '_inbox_write_filter()',
         '_inbox_write_pages(integer, bigint, bytea[])']),
     ('internal', 'operator', 'extension', ARRAY[
@@ -308,12 +440,13 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name te
 LANGUAGE sql IMMUTABLE AS $$
 SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
-    ('both', 'state', '{sequence_instance, sequenced_message, sequential_inbox_idempotence}'),
+    ('both', 'state', '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, _inbox_expiry_cursor}'),
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
+    ('both', 'nothing', '{inbox_consumers, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
@@ -330,12 +463,12 @@ WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(
 SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
         inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
-        _inbox_plain_claim}', NULL),
+        sequence_former_type, _inbox_instance_claim, _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
-        inbox_housekeeping_status}', NULL),
+        inbox_housekeeping_status, inbox_consumers}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
@@ -344,6 +477,8 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
 
     ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
+    ('operator', 'INSERT UPDATE', '{sequence_former_type}', NULL),
+    ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
     ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
@@ -354,7 +489,8 @@ UNION ALL
 SELECT 'consumer', 'UPDATE', 'sequence_type', 'declared_at', 'inbox_check'     -- for FOR SHARE
 UNION ALL     -- everything but payloads, keys and headers
 SELECT 'monitor', 'SELECT', 'sequenced_message', unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
-    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at}'::text[]), NULL
+    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at, rejected_because, forgiven_attempts, label,
+    is_tombstone, invalid, leased_until, leased_alone}'::text[]), NULL
 $$;
 
 -- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left alone.
@@ -439,7 +575,8 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --     -------------   ----------------   --------------------------------------------------------
 --     none            none               is unknown, or its claim was given back
 --     not processed   none               was claimed with inbox_claim()
---     not processed   WAITING or READY   waits for its predecessors, or for inbox_next()
+--     not processed   WAITING or READY   waits for its predecessors, or for a consumer
+--     not processed   INCOMING           was put while its instance was locked, and has no place yet
 --     processed       none               was processed
 --     processed       SKIPPED            was skipped by an operator
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
@@ -451,10 +588,11 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --
 --   * Locks are taken in this order: sequence instance, claim, record.
 --   * If two transactions want the same message, the unique key of the claims decides. So a function that
---     retries, skips or fails a message takes its claim first, and reads the record after that.
+--     retries, skips or fails a message takes its claim first, and reads the record after that. Only a READY
+--     message of a plain consumer, which has a claim and no instance, belongs to whoever locks its record.
 --   * The winner of a claim deletes the FAILED record of the message. So a failure cannot come back after a resend.
 --
--- All files in this folder follow these conventions:
+-- All SQL files follow these conventions:
 --
 --   * The script may run again on an existing installation. That is how an installation is upgraded.
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
@@ -470,9 +608,19 @@ DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
     CREATE DOMAIN @extschema@._inbox_message_state AS text COLLATE "C"
-        CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED'));
+        CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED', 'INCOMING'));
 EXCEPTION
     WHEN duplicate_object THEN NULL;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (
+        SELECT FROM pg_constraint c WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
+    THEN
+        ALTER DOMAIN @extschema@._inbox_message_state DROP CONSTRAINT _inbox_message_state_check;
+        ALTER DOMAIN @extschema@._inbox_message_state ADD CONSTRAINT _inbox_message_state_check
+            CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED', 'INCOMING'));
+    END IF;
 END $$;
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
@@ -486,6 +634,11 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
     messages        jsonb NOT NULL,
     required_types  text[] COLLATE "C" NOT NULL
 );
+ALTER TABLE @extschema@.sequence_type
+    ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
+    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+COMMENT ON COLUMN @extschema@.sequence_type.options IS 'the options of its ordering that messages uses, such as keepOrder';
+COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS 'conditions ordering: one of its types belonged to a stream, whose claims still count';
 COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
 COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
 COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
@@ -523,6 +676,19 @@ COMMENT ON COLUMN @extschema@.sequence_message_type.release_condition IS 'what m
 COMMENT ON COLUMN @extschema@.sequence_message_type.predecessors IS
     'all message types that the release condition names';
 COMMENT ON INDEX @extschema@.sequence_message_type_sequence_name IS 'finds the message types of a sequence';
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
+    sequence_name text COLLATE "C" NOT NULL,
+    message_type  text COLLATE "C" NOT NULL,
+    for_all_types boolean NOT NULL,
+    was_stream    boolean NOT NULL,
+    PRIMARY KEY (sequence_name, message_type)
+);
+COMMENT ON TABLE @extschema@.sequence_former_type IS 'Message types of earlier declarations, so that a redeclaration does not make known ids new';
+COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
+COMMENT ON COLUMN @extschema@.sequence_former_type.message_type IS 'the type under which it has claimed messages';
+COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS 'it had no types, and claimed all messages under its own name';
+COMMENT ON COLUMN @extschema@.sequence_former_type.was_stream IS 'the ring may have its claims';
 
 -- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
 -- leaves room on the page for the UPDATE of every received message.
@@ -583,6 +749,15 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
+-- Where _inbox_expire_stream_claims() goes on. It is not dumped: without its row, a round starts again.
+CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
+    message_type   text COLLATE "C" PRIMARY KEY,
+    idempotence_id text COLLATE "C"
+);
+COMMENT ON TABLE @extschema@._inbox_expiry_cursor IS 'internal';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS 'the last id that housekeeping has looked at; NULL: the round is complete';
+
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
     id                   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -601,13 +776,28 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
     message_key          bytea,
     headers              jsonb
 );
-ALTER TABLE @extschema@.sequenced_message ADD COLUMN IF NOT EXISTS errors jsonb NOT NULL DEFAULT '[]';
+ALTER TABLE @extschema@.sequenced_message
+    ADD COLUMN IF NOT EXISTS errors jsonb NOT NULL DEFAULT '[]',
+    ADD COLUMN IF NOT EXISTS rejected_because text,
+    ADD COLUMN IF NOT EXISTS forgiven_attempts integer NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS label text COLLATE "C",
+    ADD COLUMN IF NOT EXISTS is_tombstone boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS invalid jsonb,
+    ADD COLUMN IF NOT EXISTS leased_until timestamptz,
+    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false;
 CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_instance
     ON @extschema@.sequenced_message (sequence_instance_id, state, position, created_at);
 CREATE INDEX IF NOT EXISTS sequenced_message_due
     ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_leased
+    ON @extschema@.sequenced_message (sequence_instance_id) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_invalid
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer'), (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
+    WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
+      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
@@ -617,7 +807,7 @@ COMMENT ON COLUMN @extschema@.sequenced_message.sequence_instance_id IS
     'the sequence instance; NULL: a message of a plain consumer';
 COMMENT ON COLUMN @extschema@.sequenced_message.position IS
     'position ordering: the place in the instance, from 1; arrival ordering: the place in the line';
-COMMENT ON COLUMN @extschema@.sequenced_message.state IS 'WAITING, READY, FAILED or SKIPPED';
+COMMENT ON COLUMN @extschema@.sequenced_message.state IS 'INCOMING, WAITING, READY, FAILED or SKIPPED';
 COMMENT ON COLUMN @extschema@.sequenced_message.rejected IS 'FAILED, because its sequence does not accept it';
 COMMENT ON COLUMN @extschema@.sequenced_message.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.sequenced_message.last_error IS 'the newest failure, or why the message was rejected';
@@ -630,6 +820,17 @@ COMMENT ON COLUMN @extschema@.sequenced_message.message_key IS 'the message key,
 COMMENT ON COLUMN @extschema@.sequenced_message.headers IS 'the headers';
 COMMENT ON COLUMN @extschema@.sequenced_message.errors IS
     'the last 10 failures, the newest first: [{"at": time, "error": its first 2,000 characters}]';
+COMMENT ON COLUMN @extschema@.sequenced_message.rejected_because IS
+    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected it';
+COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS 'failures before an operator last retried it; they do not count against max_attempts';
+COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
+COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS 'the payload is NULL because the message has none, not because it was left out';
+COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS 'if it was invalid when it arrived: its consumer, id, context and position';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS 'inbox_poll() does not return it again before this time';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS 'it was delivered alone, so the expiry of this lease counts as a failure';
+COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_invalid IS 'finds the messages of a consumer whose type may not be declared';
+COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_instance IS 'finds the unfinished messages of an instance';
@@ -702,6 +903,31 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_invalid(message text, detail
 LANGUAGE plpgsql AS $$
 BEGIN
     RAISE invalid_parameter_value USING MESSAGE = message, DETAIL = detail, HINT = hint;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_count(argument text, given integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF (given >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_text(argument, given::text, 20), @extschema@._inbox_raise_invalid(
+            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.', 'Leave it out for the default.');
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch_size(argument text, given integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_limit(argument, given, 10000, 'messages');
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_delay(argument text, given interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given < interval '0' OR given > interval '1000 years' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must be between 0 and 1000 years: "%s"', argument, given),
+            'The message is retried when this time is over.', 'Pass an interval such as ''5 minutes''.');
+    END IF;
 END $$;
 -- Lock timeouts.
 
@@ -1965,146 +2191,486 @@ BEGIN
         RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id FROM @extschema@._inbox_rows_in_runs(ring) AS p;
     END IF;
 END $$;
--- Claims of both kinds. For a plain consumer, "type" is its name and the instance is NULL.
+-- The claim store. Only this file, and store_batch.sql for many claims at once, knows where a claim lives:
+--
+--     claim of                in the ring             in sequential_inbox_idempotence
+--     ---------------------   ---------------------   ------------------------------------------------------------------
+--     a plain consumer        under its name          no
+--     a sequence that ends    no                      yes, and it is deleted with its instance
+--     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive claim_retention
+--
+-- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A declaration
+-- can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which then only has old claims.
+--
+-- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its name.
 
--- What ends has its claims with its instance, and loses them with it. A stream never ends. So its claims are in the ring, like
--- those of plain consumers, and are kept for claim_retention.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
 
--- Returns the name under which the ring may have a claim: that of a plain consumer (NULL as instance), or a message type. A
--- character that nobody uses keeps a message type apart from a consumer of the same name. Returns NULL if the sequence is ordered by
--- conditions. A position sequence can become a stream, or get an end, by a new declaration. So its claims can be in both places.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(type text, instance bigint) RETURNS text
+-- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN chr(1) || type;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream_name(claim_name text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN claim_name ^@ chr(1);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_type_of(claim_name text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN claim_name ^@ chr(1) THEN substr(claim_name, 2) ELSE claim_name END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_consumer(consumer text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance IS NULL THEN
-        RETURN type;
-    ELSIF EXISTS (
-        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-        WHERE i.id = instance AND s.ordering <> 'conditions')
-    THEN
-        RETURN chr(1) || type;
+    PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
+    IF @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'consumer must not begin with the control character U+0001', 'Such names are reserved for the claims of streams.',
+            'Choose another name.');
     END IF;
-    RETURN NULL;
 END $$;
 
--- Inserts a claim and nothing else. Waits while another transaction has the message. Returns false for a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(type text, key text, instance bigint) RETURNS boolean
+-- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN (declared).name IS NULL THEN type
+    WHEN (declared).ordering <> 'conditions' OR (declared).was_stream THEN @extschema@._inbox_stream_name(type)
+END;
+
+-- A position stream remembers ids for the longer of its retention and claim_retention.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN declared.ordering = 'position' AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
+END $$;
+
+-- Returns the instance that has claimed a message. The ring does not know it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claiming_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key);
+END $$;
+
+-- Whether a message is certainly claimed, without locking it. An older snapshot may show a row that has been deleted since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    ring_name text := @extschema@._inbox_ring_name(type, instance);
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
-    IF instance IS NULL THEN
-        RETURN @extschema@._inbox_insert_plain_claim(type, key);
-    ELSIF ring_name IS NOT NULL THEN
-        -- This raises 40001 if the claim was given back after the snapshot.
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c
-        WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
-        IF FOUND THEN
-            RETURN false;
-        ELSIF EXISTS (
-            SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-            WHERE i.id = instance AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
-        THEN
-            RETURN @extschema@._inbox_insert_plain_claim(ring_name, key);
-        ELSIF @extschema@._inbox_ring_has(ring_name, key) THEN
-            RETURN false;
+    RETURN declared.name IS NOT NULL AND current_setting('transaction_isolation') = 'read committed'
+            AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL
+        OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
+END $$;
+
+-- Whether a message is claimed under one of these claim names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        IF @extschema@._inbox_is_stream_name(name) AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL THEN
+            RETURN true;
+        ELSIF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stream_name(name) THEN
+            CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
+            RETURN true;
+        ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
+            RETURN true;
         END IF;
+        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer one. Deleted, the
+        -- row still makes later deliveries wait. They then find the caller's claim, so only one side needs to take both names.
+        PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
+    END LOOP;
+    RETURN false;
+END $$;
+
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
+-- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    processed timestamptz := CASE purpose WHEN 'processed' THEN clock_timestamp() END;
+BEGIN
+    IF declared.name IS NULL THEN
+        RETURN @extschema@._inbox_insert_plain_claim(type, key);
+    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
+        -- This raises 40001 if the claim was given back after the snapshot.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+            RETURN false;
+        ELSIF purpose <> 'claimed' AND NOT @extschema@._inbox_outlives_ring(declared) THEN
+            RETURN true;
+        END IF;
+    ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN
+        RETURN false;
     END IF;
-    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id)
-    VALUES (type, key, instance)
+    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
+    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key, instance, processed)
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of this instance, unless the message is processed. Returns its attempts as "failures".
+-- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as "failures". The ring
+-- does not know either for a stream: there, the claim is only deleted if the caller knows that the message "is_unfinished".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
-    type text, key text, instance bigint, OUT is_deleted boolean, OUT failures integer)
+    declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
+    OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$
 DECLARE
-    ring_name text := @extschema@._inbox_ring_name(type, instance);
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    in_ring   record;
 BEGIN
-    IF instance IS NOT NULL THEN
+    IF declared.name IS NOT NULL THEN
         DELETE FROM @extschema@.sequential_inbox_idempotence c
-        WHERE c.message_type = type AND c.idempotence_id = key
-          AND c.sequence_instance_id = instance AND c.processed_at IS NULL
+        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance AND c.processed_at IS NULL
         RETURNING c.attempts INTO failures;
-        is_deleted := FOUND;
     END IF;
-    IF is_deleted IS NOT TRUE AND ring_name IS NOT NULL THEN
-        SELECT d.is_deleted, d.failures INTO is_deleted, failures
-        FROM @extschema@._inbox_delete_plain_claim(ring_name, key, false) AS d;
+    is_deleted := FOUND;
+    IF ring_name IS NOT NULL AND (is_deleted OR is_unfinished OR declared.name IS NULL) THEN
+        in_ring := @extschema@._inbox_delete_plain_claim(ring_name, key, false);
+        is_deleted := is_deleted OR in_ring.is_deleted;
+        failures := coalesce(failures, in_ring.failures);
     END IF;
 END $$;
 
--- Marks a claimed message as processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(type text, key text, instance bigint) RETURNS void
+-- Deletes a claim even if its message is processed. Returns whether the ring had it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now           timestamptz := clock_timestamp();
-    current_table integer;
-    ring_name     text;
-    failures      integer;
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
-    IF instance IS NOT NULL THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
-        WHERE c.message_type = type AND c.idempotence_id = key;
-        IF FOUND THEN
-            RETURN;
-        END IF;
+    IF declared.name IS NOT NULL THEN
+        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
-    ring_name := @extschema@._inbox_ring_name(type, instance);
-    IF ring_name IS NULL THEN
-        RETURN;
-    ELSIF instance IS NOT NULL THEN
-        -- A message of a stream may have been stored for so long that its claim expires soon, or is gone. Only the current table keeps it
-        -- for a whole retention from now on. A plain consumer has just made its claim.
-        current_table := @extschema@._inbox_enter_ring() % 3;
-        IF NOT EXISTS (
-            SELECT FROM @extschema@._inbox_plain_claim c
-            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = key)
-        THEN
-            SELECT d.failures INTO failures FROM @extschema@._inbox_delete_plain_claim(ring_name, key, true) AS d;
-            PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
-        END IF;
-    END IF;
-    PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, failures, NULL);
+    RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
 END $$;
 
--- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it
+-- for a whole retention from now on.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    key           text;
+BEGIN
+    FOR key IN
+        SELECT k.id FROM unnest(keys) AS k (id)
+        WHERE (
+            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL
+    LOOP
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+    END LOOP;
+END $$;
+
+-- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, with_time boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    IF NOT FOUND AND ring_name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        IF with_time THEN
+            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+        END IF;
+    END IF;
+END $$;
+
+-- Keeps the number of failures in a claim, for the next failure.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_update_plain_claim(CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
+    END IF;
+END $$;
+
+-- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    size integer;
+BEGIN
+    SELECT octet_length((coalesce(c.attributes, '{}') || new_attributes)::text) INTO size
+    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key
+    ORDER BY c.place DESC LIMIT 1;
+    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
+    RETURN @extschema@._inbox_update_plain_claim(type, key, NULL, NULL, new_attributes);
+END $$;
+
+-- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
+-- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that only looks
+-- like a new one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    own   bigint := pg_current_xact_id()::text;
+    later bigint := writer::text::bigint - own & 4294967295;     -- an xid has 32 bits
+BEGIN
+    RETURN later < 2147483648 AND pg_xact_status((own + later)::text::xid8) = 'in progress';
+EXCEPTION
+    WHEN invalid_parameter_value THEN
+        RETURN false;
+END $$;
+
+-- Whether this transaction has written the claim of a message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    writer    xid;
+BEGIN
+    SELECT c.xmin INTO writer
+    FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance;
+    IF NOT FOUND AND ring_name IS NOT NULL THEN
+        SELECT c.xmin INTO writer FROM (
+            SELECT o.xmin FROM @extschema@.inbox_claim_0 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_1 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_2 o WHERE o.consumer = ring_name AND o.message_id = key) AS c;
+    END IF;
+    RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
+END $$;
+
+-- Whether the ring has claims of this name. A packed claim does not tell its name, so "or_packed" counts each of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+END $$;
+
+-- Returns the packed claims of a message that have no row, and between which times they were made.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text) RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
+LANGUAGE sql STABLE AS $$
+    SELECT v.kind, p.claimed_from, p.claimed_to
+    FROM (VALUES ('consumer', $1), ('sequence', @extschema@._inbox_stream_name($1))) AS v (kind, name)
+    CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[$2]) AS p
+    WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = $2)
+      AND (v.kind = 'consumer' OR NOT EXISTS (
+          SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = $1 AND c.idempotence_id = $2)) $$;
+
+-- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its instance
+-- would be a duplicate, although nobody has handled it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    failures integer;
-    probe    bigint;
+    unfinished record;
 BEGIN
-    IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
-        RETURN;
-    END IF;
-    DELETE FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance IS NULL)
-    RETURNING m.attempts INTO failures;
-    IF FOUND THEN
-        IF instance IS NOT NULL THEN
-            UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures
-            WHERE c.message_type = type AND c.idempotence_id = key;
-        END IF;
-        IF instance IS NULL OR NOT FOUND THEN
-            PERFORM @extschema@._inbox_update_plain_claim(
-                @extschema@._inbox_ring_name(type, instance), key, NULL, failures, NULL);
-        END IF;
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- This transaction does not see a failure that was recorded after its snapshot. The unique index does, and so
-        -- this INSERT raises 40001.
-        INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-        VALUES (type, key, instance, 'FAILED')
-        ON CONFLICT DO NOTHING
-        RETURNING id INTO probe;
-        DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+    FOR unfinished IN
+        SELECT @extschema@._inbox_ring_name(s, m.message_type) AS ring_name, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_ring_name(s, '') IS NOT NULL
+        WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
+    LOOP
+        PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);
+    END LOOP;
+    RETURN OLD;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+        CREATE OR REPLACE TRIGGER sequence_instance_give_back BEFORE DELETE ON @extschema@.sequence_instance
+            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_give_back_claims();
+    ELSIF EXISTS (
+        SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
+    THEN
+        DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;
 END $$;
--- Sequence instances: finding, locking and ending them.
+
+-- The claims that know their instance.
+CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
+COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
+    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c
+UNION ALL
+SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+FROM @extschema@._inbox_plain_claim c
+WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
+    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
+UNION ALL
+-- A message of a stream is processed unless it is stored.
+SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
+    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
+FROM (
+    SELECT d.message_type FROM @extschema@.sequence_message_type d
+    UNION SELECT s.name FROM @extschema@.sequence_type s
+    UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
+JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
+LEFT JOIN @extschema@.sequenced_message m
+    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
+WHERE NOT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence o WHERE o.message_type = t.message_type AND o.idempotence_id = c.message_id)
+  AND (c.place = 3 OR NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id));
+COMMENT ON VIEW @extschema@.inbox_claims IS
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
+COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
+COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
+COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
+COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
+    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+
+-- A loose index scan: one lookup for each name.
+CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
+WITH RECURSIVE consumer (name) AS (
+    SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
+    UNION ALL
+    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c WHERE c.name IS NOT NULL)
+SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
+COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
+COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
+-- The claim store for many claims at once. store.sql says where a claim lives.
+
+-- Claims messages for a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+END $$;
+
+-- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
+    type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    old text[];
+BEGIN
+    SELECT CASE WHEN count(*) = batch_size THEN max(c.idempotence_id) END,
+        array_agg(c.idempotence_id) FILTER (WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL))
+    INTO last, old
+    FROM (
+        SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
+        WHERE o.message_type = type AND o.idempotence_id > after
+        ORDER BY o.idempotence_id
+        LIMIT batch_size) AS c;
+    DELETE FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.message_type = type AND c.idempotence_id = ANY (old) AND coalesce(c.processed_at, c.created_at) < claimed_before;
+    GET DIAGNOSTICS removed = ROW_COUNT;
+END $$;
+
+-- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim in this table.
+-- Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of a round through all ids.
+-- Returns whether a tenth of those had expired: then another call pays off, and so expired rows never take more than about that share.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now            timestamptz := clock_timestamp();
+    ring_retention interval := @extschema@._inbox_read_setting('claim_retention');
+    stream         record;
+    part           record;
+    more           boolean := false;
+BEGIN
+    FOR stream IN
+        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor,
+            now - greatest(ring_retention, CASE s.ordering WHEN 'position' THEN s.retention END) AS claimed_before
+        FROM @extschema@.sequence_type s
+        LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
+        LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
+          AND (t.message_type IS NOT NULL OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
+        ORDER BY 1
+    LOOP
+        part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.claimed_before, batch_size);
+        more := more OR part.removed * 10 >= batch_size;
+        CONTINUE WHEN part.last IS NULL;
+        part := @extschema@._inbox_expire_claim_range(stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
+        more := more OR part.removed * 10 >= batch_size;
+        INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
+        ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;
+    END LOOP;
+    RETURN more;
+END $$;
+-- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE undefined_object USING
+        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
+        HINT = 'Declare its sequence with inbox_declare_sequence().';
+END $$;
+
+-- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On Citus,
+-- LOCK TABLE would involve all nodes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+END $$;
+
+-- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration(sequence text) RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    IF sequence IS NULL THEN
+        RETURN NULL;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence FOR SHARE;
+    END IF;
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence;
+    RETURN declared;
+END $$;
+
+-- Whether a stream is declared without types. All its messages then have its name as their type.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+RETURN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
+    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true);
+
+-- Returns the sequence of a message type, or NULL if the type is not declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    sequence text;
+BEGIN
+    SELECT t.sequence_name INTO sequence FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    IF NOT FOUND THEN
+        SELECT s.name INTO sequence FROM @extschema@.sequence_type s WHERE s.name = type AND @extschema@._inbox_is_untyped(s);
+    END IF;
+    RETURN sequence;
+END $$;
+
+-- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it. Returns whether
+-- the type is declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_type(sequence text, type text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    owner text := @extschema@._inbox_sequence_of(type);
+BEGIN
+    IF owner <> sequence THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(sequence)),
+            format('It belongs to sequence "%s".', @extschema@._inbox_shorten(owner)),
+            'Pass the sequence of this type, or give each sequence its own type names.');
+    END IF;
+    RETURN owner IS NOT NULL;
+END $$;
+
+-- While a sequence is only recorded, no message waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_recording(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql RETURN coalesce((declared).recording_until > clock_timestamp(), false);
+-- Sequence instances: finding, locking and reopening them.
 
 -- Raises 23503, or 22004 for a NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
@@ -2159,27 +2725,35 @@ BEGIN
     RETURN instance;
 END $$;
 
+-- Returns the retain_until of an instance that is opened now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
+LANGUAGE sql RETURN CASE
+    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity' ELSE clock_timestamp() + (declared).retention
+END;
+
+-- Returns the next_position of a new instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'position' THEN 1 END;
+
 -- Locks the instance of a context, and creates it if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(
-    sequence text, ordering text, context text)
-RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
-    expiry         timestamptz;
-    first_position bigint := CASE ordering WHEN 'position' THEN 1 END;
-    instance       @extschema@.sequence_instance;
+    instance @extschema@.sequence_instance;
+    expiry   timestamptz;
+    first    bigint;
 BEGIN
     LOOP
         UPDATE @extschema@.sequence_instance i SET state = i.state
-        WHERE i.name = sequence AND i.context_id = context
+        WHERE i.name = declared.name AND i.context_id = context
         RETURNING i.* INTO instance;
         EXIT WHEN FOUND;
-        SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
-        FROM @extschema@.sequence_type s WHERE s.name = sequence;
+        expiry := @extschema@._inbox_instance_expiry(declared);
+        first := @extschema@._inbox_first_position(declared);
         -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
         -- because the new index has the key, too.
         INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-        VALUES (sequence, context, expiry, first_position)
+        VALUES (declared.name, context, expiry, first)
         ON CONFLICT DO NOTHING
         RETURNING i.* INTO instance;
         EXIT WHEN FOUND;
@@ -2187,44 +2761,264 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Opens a complete instance again, because one of its messages has to wait. It gets a whole retention for that.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(instance @extschema@.sequence_instance) RETURNS void
+-- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise, locks it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_busy_instance(sequence text, context text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance bigint;
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR NO KEY UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        SELECT i.id INTO instance FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another context,
+-- the instances of both are needed. The one with the lower id is locked first, so that two resends cannot deadlock.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+    new bigint;
+BEGIN
+    SELECT m.sequence_instance_id INTO old
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    IF FOUND THEN
+        SELECT i.id INTO new FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
+        PERFORM @extschema@._inbox_lock_instance(least(old, new)), @extschema@._inbox_lock_instance(old);
+    END IF;
+END $$;
+
+-- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry timestamptz;
 BEGIN
-    SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
-    FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    UPDATE @extschema@.sequence_instance i
-    SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
-    WHERE i.id = instance.id AND i.state <> 'OPEN';
+    IF instance.state <> 'OPEN' THEN
+        expiry := @extschema@._inbox_instance_expiry(declared);
+        UPDATE @extschema@.sequence_instance i
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
+        WHERE i.id = instance.id
+        RETURNING i.* INTO instance;
+    END IF;
+    RETURN instance;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+-- Closes locked instances that are complete.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(instances bigint[], retention interval) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + retention;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry WHERE i.id = ANY (instances);
+END $$;
+-- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id.
+
+-- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot hide it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN interval '100 years';
+
+-- Since when a message is really due.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(state text, next_attempt_at timestamptz, state_changed_at timestamptz) RETURNS timestamptz
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, payload bytea, message_key bytea, headers jsonb)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+BEGIN
+    message.message_type := type;
+    message.idempotence_id := key;
+    message.position := place;
+    message.payload := payload;
+    message.message_key := message_key;
+    message.headers := headers;
+    RETURN message;
+END $$;
+
+-- Returns a stored message without its content, which then need not be written again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
+LANGUAGE sql RETURN @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+BEGIN
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = is_plain;
+    RETURN message;
+END $$;
+
+-- Announces that these instances have READY messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_notify(instances bigint[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    RAISE undefined_object USING
-        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
-        HINT = 'Declare its sequence with inbox_declare_sequence().';
-END $$;
--- Ordering by release conditions.
-
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
--- little difference, which it would with an array.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
-LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    part jsonb;
-BEGIN
-    IF condition ? 'predecessor' THEN
-        RETURN passed ? (condition ->> 'predecessor');
+    IF @extschema@._inbox_read_setting('notify')::boolean THEN
+        PERFORM pg_notify('sequential_inbox', i.id::text) FROM unnest(instances) AS i (id) WHERE i.id IS NOT NULL;
     END IF;
-    FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
-        IF @extschema@._inbox_condition_holds(part, passed) = (condition ? 'or') THEN
-            RETURN condition ? 'or';
-        END IF;
-    END LOOP;
-    RETURN condition ? 'and';
+END $$;
+
+-- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    due    timestamptz := CASE WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating() END;
+    stored bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
+    INSERT INTO @extschema@.sequenced_message AS m
+        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, last_error,
+         next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone)
+    VALUES
+        (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
+         message.rejected_because IS NOT NULL, message.rejected_because, message.last_error,
+         due, now, message.payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
+    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
+        sequence_instance_id = EXCLUDED.sequence_instance_id,
+        position = EXCLUDED.position,
+        state = EXCLUDED.state,
+        rejected = EXCLUDED.rejected,
+        rejected_because = EXCLUDED.rejected_because,
+        last_error = coalesce(EXCLUDED.last_error, m.last_error),
+        next_attempt_at = EXCLUDED.next_attempt_at,
+        state_changed_at = EXCLUDED.state_changed_at,
+        payload = EXCLUDED.payload,
+        message_key = EXCLUDED.message_key,
+        headers = EXCLUDED.headers,
+        label = coalesce(EXCLUDED.label, m.label),
+        is_tombstone = EXCLUDED.is_tombstone,
+        invalid = NULL, leased_until = NULL, leased_alone = false
+    RETURNING m.id INTO stored;
+    IF due IS NOT NULL THEN
+        PERFORM @extschema@._inbox_notify(ARRAY[message.sequence_instance_id]);
+    END IF;
+    RETURN stored;
+END $$;
+
+-- Ends the lease of a context, so that the next poll starts again at its first message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_clear_leases(instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.leased_until IS NOT NULL;
+END $$;
+
+-- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(message.last_error, 2000)));
+BEGIN
+    INSERT INTO @extschema@.sequenced_message AS m
+        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts, last_error, errors,
+         next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone, invalid)
+    VALUES
+        (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
+         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts, left(message.last_error, 1000000), failure,
+         message.next_attempt_at, now, message.payload, message.message_key, message.headers, message.label,
+         message.is_tombstone IS TRUE, message.invalid)
+    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
+        sequence_instance_id = EXCLUDED.sequence_instance_id,
+        position = EXCLUDED.position,
+        state = EXCLUDED.state,
+        rejected = EXCLUDED.rejected,
+        rejected_because = EXCLUDED.rejected_because,
+        attempts = EXCLUDED.attempts,
+        last_error = EXCLUDED.last_error,
+        errors = (EXCLUDED.errors || m.errors) - 10,
+        next_attempt_at = EXCLUDED.next_attempt_at,
+        state_changed_at = EXCLUDED.state_changed_at,
+        payload = coalesce(EXCLUDED.payload, m.payload),
+        message_key = coalesce(EXCLUDED.message_key, m.message_key),
+        headers = coalesce(EXCLUDED.headers, m.headers),
+        label = coalesce(EXCLUDED.label, m.label),
+        is_tombstone = (EXCLUDED.is_tombstone OR m.is_tombstone) AND coalesce(EXCLUDED.payload, m.payload) IS NULL,
+        invalid = coalesce(EXCLUDED.invalid, m.invalid),
+        leased_until = NULL, leased_alone = false;
+    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
+END $$;
+
+-- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    failures integer;
+    probe    bigint;
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
+        RETURN;
+    END IF;
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance IS NULL)
+    RETURNING m.attempts INTO failures;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        -- This transaction does not see a failure that was recorded after its snapshot. The unique index does, and so
+        -- this INSERT raises 40001.
+        INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+        VALUES (type, key, instance, 'FAILED')
+        ON CONFLICT DO NOTHING
+        RETURNING id INTO probe;
+        DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+    END IF;
+END $$;
+
+-- Marks messages of these locked instances as READY. Returns whether there are any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+    due timestamptz := now - @extschema@._inbox_backdating();
+BEGIN
+    UPDATE @extschema@.sequenced_message m
+    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = now
+    WHERE m.id = ANY (messages);
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_notify(instances);
+    RETURN true;
+END $$;
+
+-- Returns the READY message of an instance that is handed out next. Postgres inlines this function.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_ready(instance bigint) RETURNS SETOF bigint
+LANGUAGE sql STABLE AS $$
+    SELECT m.id FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance AND m.state = 'READY'
+    ORDER BY m.position, m.created_at
+    LIMIT 1 $$;
+
+-- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is taken first,
+-- and then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in the meantime.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(declared @extschema@.sequence_type, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state = 'SKIPPED' OR message.state = 'FAILED'
+        -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
+        AND NOT @extschema@._inbox_insert_claim(declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
+            CASE WHEN message.rejected THEN 'claimed' ELSE 'stored' END)
+    THEN
+        RETURN false;
+    END IF;
+
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = message.id AND m.state = message.state AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
+    IF FOUND THEN
+        RETURN true;
+    ELSIF message.state = 'FAILED' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, message.sequence_instance_id);
+    END IF;
+    RETURN false;
 END $$;
 
 -- Of the given message types, returns those that do not block their successors in an instance any more.
@@ -2247,6 +3041,39 @@ BEGIN
           AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
 END $$;
 
+-- Whether an instance has a message that will still be processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance) THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_stores(instance, 'WAITING') OR @extschema@._inbox_stores(instance, 'READY') THEN
+        RETURN true;
+    END IF;
+    -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
+    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance);
+END $$;
+-- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
+
+-- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
+-- little difference, which it would with an array.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    is_or boolean := jsonb_exists(condition, 'or');
+    part  jsonb;
+BEGIN
+    IF jsonb_exists(condition, 'predecessor') THEN
+        RETURN jsonb_exists(passed, condition ->> 'predecessor');
+    END IF;
+    FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
+        IF @extschema@._inbox_condition_holds(part, passed) = is_or THEN
+            RETURN is_or;
+        END IF;
+    END LOOP;
+    RETURN NOT is_or;
+END $$;
+
 -- Returns the predecessors that a message type still waits for in an instance, or NULL if its release condition holds.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_types(instance bigint, condition jsonb, predecessors text[])
 RETURNS text[]
@@ -2265,99 +3092,98 @@ BEGIN
     IF @extschema@._inbox_condition_holds(condition, keys) THEN
         RETURN NULL;
     END IF;
-    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT keys ? type);
-END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_condition_holds(jsonb, text[]);
--- Ordering by position.
-
--- If processed_ahead contains a position, returns the last one of its run. The list has the first position of each run, and then the
--- last one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_run(processed_ahead bigint[], place bigint) RETURNS bigint
-LANGUAGE plpgsql IMMUTABLE AS $$
-BEGIN
-    RETURN (
-        SELECT max(r.last)
-        FROM generate_subscripts(processed_ahead, 1) AS n
-        CROSS JOIN LATERAL (SELECT greatest(processed_ahead[n], -processed_ahead[n + 1]) AS last) AS r
-        WHERE place BETWEEN processed_ahead[n] AND r.last);
+    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT jsonb_exists(keys, type));
 END $$;
 
--- Position ordering: returns why a message cannot have its position, or NULL if it can.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(instance @extschema@.sequence_instance, type text, key text, place bigint)
-RETURNS text
+-- With the option keepOrder, a failed message holds back others for as long as it is stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN 'keepOrder' = ANY ((declared).options);
+
+-- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(declared @extschema@.sequence_type, instance bigint, type text) RETURNS bigint
 LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz := clock_timestamp();
-    holder @extschema@.sequenced_message;
 BEGIN
-    IF EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = instance.name AND s.recording_until > now) THEN
+    IF NOT @extschema@._inbox_conditions_have_line(declared)
+        OR NOT declared.messages @> jsonb_build_array(jsonb_build_object('type', type, 'keepOrder', true))
+    THEN
         RETURN NULL;
     END IF;
+    RETURN (
+        SELECT min(m.id) FILTER (WHERE m.message_type = type)     -- as a WHERE clause, it could read all messages of the type
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
+          AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
+END $$;
 
-    SELECT m.* INTO holder
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
-      AND m.position = place AND NOT m.rejected     -- with all states, the index finds the position
-    ORDER BY m.message_type = type AND m.idempotence_id = key DESC
-    LIMIT 1;
-    IF holder.message_type = type AND holder.idempotence_id = key THEN
-        RETURN NULL;
-    ELSIF holder.id IS NOT NULL OR @extschema@._inbox_end_of_run(instance.processed_ahead, place) IS NOT NULL THEN
-        RETURN format('position %s is taken by another message', place);
-    ELSIF place < instance.next_position THEN
-        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
+-- Returns why a message has to wait, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(declared @extschema@.sequence_type, instance bigint, type text, key text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    rule    @extschema@.sequence_message_type;
+    missing text[];
+    first   bigint;
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    missing := @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors);
+    IF missing IS NOT NULL THEN
+        RETURN 'waits for ' || array_to_string(missing, ', ');
+    END IF;
+    first := @extschema@._inbox_first_of_type(declared, instance, type);
+    IF first IS NOT NULL AND (first >= (@extschema@._inbox_find_message(type, key, false)).id) IS NOT TRUE THEN
+        RETURN 'waits for an earlier message of its type';
     END IF;
     RETURN NULL;
 END $$;
 
--- Position ordering: moves next_position past the position that was just processed, and past all finished positions
--- that follow it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(instance @extschema@.sequence_instance, processed bigint)
-RETURNS @extschema@.sequence_instance
+-- Returns the waiting messages whose turn has come.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(declared @extschema@.sequence_type, instance bigint, is_recording boolean) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    declared @extschema@.sequence_type;
-    next     bigint := instance.next_position;
-    ahead    bigint[] := instance.processed_ahead;
-    last     bigint;
+    waiting record;
+    first   bigint;
+    ready   bigint[] := '{}';
 BEGIN
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    IF declared.recording_until > now THEN
-        -- While a sequence is only recorded, its positions may start anywhere, and no message waits.
-        SELECT greatest(next, processed, max(m.position)) INTO next
+    FOR waiting IN
+        SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
         FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
-    END IF;
-
-    IF 1 - processed = ANY (ahead) THEN
-        ahead := array_replace(ahead, 1 - processed, -processed);     -- the run before it gets longer
-    ELSIF processed >= next THEN
-        ahead := ahead || ARRAY[processed, -processed];
-    END IF;
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+        GROUP BY t.message_type
     LOOP
-        last := @extschema@._inbox_end_of_run(ahead, next);
-        IF last IS NOT NULL THEN
-            next := last;
-        ELSE
-            EXIT WHEN NOT EXISTS (
-                SELECT FROM @extschema@.sequenced_message m
-                WHERE m.sequence_instance_id = instance.id AND m.state = 'SKIPPED' AND m.position = next)
-                AND (declared.on_failure = 'block' OR NOT EXISTS (
-                    SELECT FROM @extschema@.sequenced_message m
-                    WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.position = next
-                      AND m.next_attempt_at IS NULL AND NOT m.rejected));
+        CONTINUE WHEN NOT is_recording AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
+        first := @extschema@._inbox_first_of_type(declared, instance, waiting.message_type);
+        IF first IS NULL OR is_recording THEN
+            ready := ready || waiting.messages;
+        ELSIF first = ANY (waiting.messages) THEN
+            ready := ready || first;
         END IF;
-        EXIT WHEN next = 9223372036854775807;
-        next := next + 1;
     END LOOP;
-
-    ahead := ARRAY(SELECT place FROM unnest(ahead) AS place WHERE abs(place) > next);
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = ahead
-    WHERE i.id = instance.id
-    RETURNING i.* INTO instance;
-    RETURN instance;
+    RETURN ready;
 END $$;
+
+-- An instance is complete when all its required types have passed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.messages <> '[]' AND @extschema@._inbox_may_be_complete(instance, declared.name) AND NOT @extschema@._inbox_has_unfinished(instance)
+        AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+END $$;
+
+-- Returns what the waiting messages of these types wait for.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(declared @extschema@.sequence_type, instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rule   @extschema@.sequence_message_type;
+    causes text[];
+BEGIN
+    FOR rule IN SELECT t.* FROM @extschema@.sequence_message_type t WHERE t.message_type = ANY (types) LOOP
+        causes := causes || coalesce(
+            @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors),
+            ARRAY['message ' || @extschema@._inbox_first_of_type(declared, instance, rule.message_type)]);
+    END LOOP;
+    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause) WHERE c.cause IS NOT NULL);
+END $$;
+-- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
 -- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
 -- able to pass each position.
@@ -2381,246 +3207,783 @@ BEGIN
             'Pass 1, 2, 3 ... for the messages of a sequence instance.');
     END IF;
 END $$;
--- Ordering by arrival.
 
--- Arrival ordering: returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
--- do not. There is one query for each state, because then each one reads a single entry of the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(instance bigint) RETURNS bigint
+-- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last one with
+-- a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decode_ranges(processed_ahead bigint[]) RETURNS int8multirange
+LANGUAGE sql IMMUTABLE RETURN (
+    SELECT coalesce(range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
+    FROM generate_subscripts(processed_ahead, 1) AS n
+    WHERE processed_ahead[n] BETWEEN 1 AND 9223372036854775806);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
+
+-- With the option startAnywhere, a context starts at the first position that it sees.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+        PERFORM FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
+        LIMIT 1;
+        IF NOT FOUND THEN
+            UPDATE @extschema@.sequence_instance i SET next_position = place WHERE i.id = instance.id RETURNING i.* INTO instance;
+        END IF;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Returns why a message cannot have its position, or NULL if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    failed bigint;
+    is_own boolean;
 BEGIN
-    SELECT min(m.position) INTO failed
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED';
-    IF failed IS NOT NULL AND EXISTS (
-        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-        WHERE i.id = instance AND s.on_failure = 'skip')
-    THEN
-        SELECT min(m.position) INTO failed
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL;
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN NULL;
     END IF;
-    RETURN least(failed,
+
+    SELECT bool_or(m.message_type = type AND m.idempotence_id = key) INTO is_own
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
+      AND m.position = place AND NOT m.rejected;     -- with the states, the index finds the position
+    IF is_own THEN
+        RETURN NULL;
+    ELSIF NOT is_own OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place THEN
+        RETURN format('position %s is taken by another message', place);
+    ELSIF place < instance.next_position THEN
+        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a position
+-- until it is resent, unless an operator has forced it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    OUT place bigint, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    place := coalesce(message.position, known.position);
+    IF place IS NULL THEN
+        rejected_because := CASE WHEN known.rejected IS NOT FALSE THEN 'position_unknown' END;
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_position(instance.name, place);
+    instance := @extschema@._inbox_position_start(declared, instance, place);
+    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place) IS NOT NULL THEN
+        rejected_because := 'position_taken';
+    END IF;
+END $$;
+
+-- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real duplicate would have its
+-- position there. Otherwise, two messages have one id, and the context would wait for ever.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, context text, first_context text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_recording(declared)
+        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+    THEN
+        RETURN NULL;
+    ELSIF first_context IS NOT NULL OR instance.id IS NULL OR instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type), @extschema@._inbox_shorten(message.idempotence_id)),
+            format('One was received in %s, the other one has position %s in context "%s".',
+                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'), message.position, @extschema@._inbox_shorten(context)),
+            'Use ids that are unique for each message type.');
+    END IF;
+    RETURN format('a message with this id was received, but not at position %s', message.position);
+END $$;
+
+-- Moves next_position past the position that was just processed, and past all finished positions that follow it. A rejected
+-- message finishes none: its position may belong to another one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    next  bigint := instance.next_position;
+    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
+BEGIN
+    IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
+        SELECT greatest(next, processed, max(m.position)) INTO next
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
+    END IF;
+    IF processed < 9223372036854775807 THEN
+        ahead := ahead + multirange(int8range(processed, processed, '[]'));
+    END IF;
+    LOOP
+        next := lower(multirange(int8range(next, NULL)) - ahead);
+        EXIT WHEN next = 9223372036854775807 OR NOT EXISTS (
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next AND NOT m.rejected
+              AND (m.state = 'SKIPPED' OR declared.on_failure = 'skip' AND m.next_attempt_at IS NULL));
+        next := next + 1;
+    END LOOP;
+
+    ahead := ahead * multirange(int8range(next, NULL));
+    instance.next_position := next;
+    instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead WHERE i.id = instance.id;
+    RETURN instance;
+END $$;
+
+-- Returns the waiting messages whose turn has come.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+END $$;
+
+-- An instance is complete when one of its final types has passed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.required_types <> '{}' AND NOT @extschema@._inbox_has_unfinished(instance)
+        AND @extschema@._inbox_passed_types(instance, declared.required_types) <> '{}';
+END $$;
+
+-- Returns what waiting messages wait for. It reads no table, so views call it directly.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_waits_for(next_position bigint) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN next_position IS NOT NULL THEN ARRAY['position ' || next_position::text] END;
+
+-- Returns the first position that is not missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    stored bigint;
+BEGIN
+    IF declared.ordering <> 'position' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" is not ordered by position', instance.name),
+            'Only positions can have gaps.', 'Use inbox_force() or inbox_skip() for single messages.');
+    END IF;
+    SELECT min(m.position) INTO stored
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
+    RETURN least(stored, lower(@extschema@._inbox_decode_ranges(instance.processed_ahead)));
+END $$;
+-- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
+--
+-- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an open instance, so
+-- a message that need not wait writes nothing but its claim.
+
+-- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
+-- do not. There is one query for each state, because then each one reads a single entry of the index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN least(
+        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)),
         (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
         (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
 END $$;
 
--- Arrival ordering: locks the instance of a message that has failed, before the caller claims the message. If it is sent again with
--- another context, this locks the instances of both, always in the same order.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(type text, key text, instance bigint) RETURNS void
+-- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_in_line(instance bigint, known @extschema@.sequenced_message) RETURNS bigint
 LANGUAGE plpgsql AS $$
-DECLARE
-    old bigint;
 BEGIN
-    SELECT m.sequence_instance_id INTO old
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
-    IF FOUND THEN
-        PERFORM @extschema@._inbox_lock_instance(least(old, instance)), @extschema@._inbox_lock_instance(old);
+    IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
+        RETURN known.position;
     END IF;
-END $$;
-
--- Arrival ordering: locks the instance of a context, if messages may be in line.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(sequence text, context text) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state
-    WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN'
-    RETURNING i.* INTO instance;
-    RETURN instance;
-END $$;
-
--- Arrival ordering: returns the place behind all messages in line.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
     RETURN 1 + greatest(0,
         (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
         (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
         (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
 END $$;
 
--- Arrival ordering: whether messages of this context may be in line. Only then is its instance open.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(next_position bigint, retain_until timestamptz) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN next_position IS NULL AND retain_until = 'infinity';
+-- Locks the line of a context, if there is one, and claims a message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
+    declared @extschema@.sequence_type, context text, type text, key text, OUT instance @extschema@.sequence_instance, OUT is_claimed boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- If a failure has started a line while this waited for the claim, the inner block gives the claim back, and this begins again: locks
+    -- of instances come before claims.
+    LOOP
+        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        IF current_setting('transaction_isolation') = 'read committed' THEN
+            UPDATE @extschema@.sequence_instance i SET state = i.state
+            WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN'
+            RETURNING i.* INTO instance;
+        ELSE
+            -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
+            instance := @extschema@._inbox_lock_context(declared, context);
+        END IF;
+        BEGIN
+            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
+                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN');
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+END $$;
 
--- Arrival ordering: marks the first message in line as READY, if it waits. If the line is empty, later messages need not wait any
--- more: the instance ends, and housekeeping deletes it. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_move_line(instance bigint) RETURNS boolean
+-- Returns why a message has to wait, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint) RETURNS text
+LANGUAGE sql RETURN CASE
+    WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place THEN 'waits for an earlier message of its context'
+END;
+
+-- Returns the first message in line, if it waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    now   timestamptz := clock_timestamp();
-    first bigint := @extschema@._inbox_first_in_line(instance);
-    ready bigint[];
+    first bigint := @extschema@._inbox_first_in_line(declared, instance);
 BEGIN
-    IF first IS NULL THEN
-        -- Somebody may have asked for its id just now.
-        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = now + interval '1 hour'
-        WHERE i.id = instance;
-    ELSE
-        ready := ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
-        PERFORM @extschema@._inbox_mark_ready(instance, ready);
-    END IF;
-    RETURN @extschema@._inbox_stores(instance, 'READY');
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
 END $$;
--- Sequence instances, and the order of their messages.
 
-DROP FUNCTION IF EXISTS @extschema@._inbox_lock_context(text, text, interval, text);
-
--- Decides what happens to a message that is received, or retried after a failure: process, buffered or rejected.
--- The last three arguments are its declaration. The caller has read them under a lock of the table sequence_instance, so
--- they cannot change until the transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
-    instance @extschema@.sequence_instance, type text, key text, place bigint,
-    condition jsonb, predecessors text[], recording_until timestamptz, OUT decision text, OUT reason text)
+-- An instance is complete when its line is empty.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = instance.name FOR SHARE;
+    RETURN NOT @extschema@._inbox_stores(instance) OR @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
+END $$;
+
+-- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_retention() RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN interval '1 hour';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    first bigint := @extschema@._inbox_first_in_line(declared, instance);
+BEGIN
+    RETURN (
+        SELECT ARRAY['message ' || m.id] FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = first
+        LIMIT 1);
+END $$;
+
+-- When an operator closes an instance, its messages hold nothing back any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_dissolve_line(instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.sequence_instance_id = instance;
+END $$;
+
+-- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail() stores a plain
+-- message, for which no successor waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+BEGIN
+    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
+        RAISE WARNING USING
+            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
+            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
+            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(declared.name));
     END IF;
-    IF recording_until > clock_timestamp() THEN
-        reason := NULL;
-    ELSIF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
-        IF @extschema@._inbox_first_in_line(instance.id) < place THEN
-            reason := 'waits for an earlier message of its context';
+END $$;
+-- The questions that each ordering answers in its own file. Code above this file never asks which ordering a sequence has.
+
+-- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is valid.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering IS DISTINCT FROM 'position' THEN
+        RETURN NULL;
+    ELSIF (place BETWEEN 1 AND 9223372036854775806) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, place);
+    END IF;
+    RETURN place;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'position';
+
+-- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared);
+
+-- Prepares a locked instance for a message that will be stored in it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE declared.ordering WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance) ELSE instance END;
+END $$;
+
+-- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place first.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text, INOUT place bigint, is_new boolean,
+    OUT decision text, OUT reason text, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    CASE declared.ordering
+    WHEN 'arrival' THEN
+        IF instance.id IS NOT NULL THEN
+            place := CASE WHEN is_new THEN @extschema@._inbox_place_in_line(instance.id, @extschema@._inbox_find_message(type, key, false)) ELSE place END;
+            reason := @extschema@._inbox_arrival_blocker(declared, instance, place);
         END IF;
-    ELSIF instance.next_position IS NULL THEN
-        reason := 'waits for '
-            || array_to_string(@extschema@._inbox_missing_types(instance.id, condition, predecessors), ', ');
-    ELSE
-        reason := @extschema@._inbox_position_conflict(instance, type, key, place);
+    WHEN 'conditions' THEN
+        reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
+    WHEN 'position' THEN
+        instance := @extschema@._inbox_position_start(declared, instance, place);
+        reason := @extschema@._inbox_position_conflict(declared, instance, type, key, place);
         IF reason IS NOT NULL THEN
-            decision := 'rejected';
-            RETURN;
+            rejected_because := 'position_taken';
         ELSIF place > instance.next_position THEN
             reason := format('waits for position %s', instance.next_position);
         END IF;
-    END IF;
+    END CASE;
 
-    IF reason IS NULL THEN
+    IF reason IS NULL OR @extschema@._inbox_is_recording(declared) THEN
         decision := 'process';
+        reason := NULL;
+    ELSIF rejected_because IS NOT NULL THEN
+        decision := 'rejected';
     ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
         decision := 'rejected';
+        rejected_because := 'instance_ended';
         reason := format('the sequence instance has already ended, and the message %s', reason);
     ELSE
         decision := 'buffered';
     END IF;
 END $$;
 
--- Marks messages of an instance as READY, so that inbox_next() hands them out. Returns whether there are any. They have been due
--- for a century, so that a clock that is set back does not hide them. The first one still comes first.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instance bigint, messages bigint[]) RETURNS boolean
+-- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the decision duplicate.
+-- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
+    declared @extschema@.sequence_type, context text, type text, key text, given_place bigint, will_process boolean,
+    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
-    now timestamptz := clock_timestamp();
-    due timestamptz := now - interval '100 years';
+    line    record;
+    verdict record;
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET state = 'READY', rejected = false, next_attempt_at = due, state_changed_at = now
-    WHERE m.id = ANY (messages);
-    IF NOT FOUND THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_read_setting('notify')::boolean THEN
-        PERFORM pg_notify('sequential_inbox', instance::text);
-    END IF;
-    RETURN true;
-END $$;
-
--- Marks the waiting messages of an instance as READY if their turn has come. Returns whether there are any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_waiting(instance @extschema@.sequence_instance) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now     timestamptz := clock_timestamp();
-    waiting record;
-    ready   bigint[] := '{}';
-BEGIN
-    IF instance.next_position IS NOT NULL THEN
-        ready := ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+    decision := 'duplicate';
+    IF declared.ordering = 'arrival' THEN
+        line := @extschema@._inbox_arrival_claim(declared, context, type, key);
+        IF NOT line.is_claimed THEN
+            RETURN;
+        END IF;
+        verdict := @extschema@._inbox_decide(declared, line.instance, type, key, NULL, true);
+    ELSIF @extschema@._inbox_is_claimed(declared, type, key) THEN     -- a duplicate needs no lock
+        RETURN;
     ELSE
-        FOR waiting IN
-            SELECT array_agg(m.id) AS messages, t.release_condition, t.predecessors, s.recording_until > now AS is_recording
-            FROM @extschema@.sequenced_message m
-            JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-            JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING'
-            GROUP BY t.message_type, s.name
-        LOOP
-            IF waiting.is_recording
-                OR @extschema@._inbox_missing_types(instance.id, waiting.release_condition, waiting.predecessors) IS NULL
-            THEN
-                ready := ready || waiting.messages;
-            END IF;
-        END LOOP;
-    END IF;
-    RETURN ready <> '{}' AND @extschema@._inbox_mark_ready(instance.id, ready);
-END $$;
-
--- An instance is complete when no message is left to process and all its required types have passed. With position
--- ordering, a final type must have passed instead.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(instance @extschema@.sequence_instance) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    retries bigint;
-    types   text[];
-    passed  text[];
-BEGIN
-    IF NOT @extschema@._inbox_stores(instance.id) THEN
-        NULL;     -- the usual case
-    ELSIF @extschema@._inbox_stores(instance.id, 'WAITING') OR @extschema@._inbox_stores(instance.id, 'READY') THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-        -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-        SELECT count(m.next_attempt_at) INTO retries
-        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED';
-        IF retries > 0 THEN
-            RETURN false;
+        IF @extschema@._inbox_has_line(declared) THEN
+            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        END IF;
+        verdict := @extschema@._inbox_decide(declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
+        IF NOT @extschema@._inbox_insert_claim(declared, type, key, (verdict.instance).id,
+            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
+        THEN
+            RETURN;
         END IF;
     END IF;
+    instance := verdict.instance;
+    place := verdict.place;
+    decision := verdict.decision;
+    reason := verdict.reason;
+    rejected_because := verdict.rejected_because;
+END $$;
 
-    SELECT s.required_types INTO types
-    FROM @extschema@.sequence_type s
-    WHERE s.name = instance.name AND s.messages <> '[]';
-    passed := @extschema@._inbox_passed_types(instance.id, types);
-    RETURN CASE WHEN instance.next_position IS NULL THEN passed @> types ELSE passed <> '{}' END;
+-- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, false);
+    first_context text;
+    here          @extschema@.sequence_instance;
+BEGIN
+    stored := known.id;
+    instance := known.sequence_instance_id;
+    IF declared.ordering = 'arrival' THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN';
+        released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
+        RETURN;
+    END IF;
+    instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
+    IF first_context IS DISTINCT FROM context THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+        instance := coalesce(instance, here.id);
+        IF declared.ordering = 'position' THEN
+            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
+        END IF;
+        reason := coalesce('the message was received in context "' || first_context || '"', reason);
+    END IF;
+    released := @extschema@._inbox_stores(instance, 'READY');
+END $$;
+
+-- Where a failure stands. "known" is the record that the message already has.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    OUT place bigint, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'position' THEN
+        SELECT p.* INTO place, rejected_because FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
+    ELSIF declared.ordering = 'arrival' THEN
+        place := @extschema@._inbox_place_in_line(instance.id, known);
+        IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
+            PERFORM @extschema@._inbox_reopen(declared, instance);
+        END IF;
+    END IF;
+END $$;
+
+-- Whether a rejected message can have its place after all, because nobody else has it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.ordering <> 'position'
+        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
+END $$;
+
+-- Which waiting messages are released.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean) RETURNS bigint[]
+LANGUAGE sql RETURN CASE (declared).ordering
+    WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
+    WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
+END;
+
+-- What inbox_check() says about such a message if it still waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN 'waits, although ' || CASE (declared).ordering
+    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed' WHEN 'position' THEN 'it is next'
+END;
+
+-- Whether an instance is complete.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE sql RETURN CASE (declared).ordering
+    WHEN 'arrival' THEN @extschema@._inbox_arrival_is_complete(declared, instance)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance)
+    WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
+END;
+
+-- How long a complete instance is kept.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END;
+
+-- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the search_path of
+-- its user, so this one sets its own.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name WHERE i.id = instance;
+    RETURN CASE declared.ordering
+        WHEN 'arrival' THEN @extschema@._inbox_arrival_waits_for(declared, instance)
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
+    END;
 END $$;
 
 -- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
 -- closes the instance if it is complete. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
-    instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now    timestamptz;
-    expiry timestamptz;
+    ready bigint[];
 BEGIN
-    IF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
-        RETURN @extschema@._inbox_move_line(instance.id);
-    ELSIF instance.next_position IS NOT NULL THEN
-        instance := @extschema@._inbox_advance(instance, processed);
+    IF instance.id IS NULL THEN
+        RETURN false;
+    ELSIF declared.ordering = 'position' THEN
+        instance := @extschema@._inbox_advance(declared, instance, processed);
     END IF;
-    IF @extschema@._inbox_stores(instance.id, 'WAITING') AND @extschema@._inbox_release_waiting(instance)
-        OR @extschema@._inbox_stores(instance.id, 'READY')
-    THEN
-        RETURN true;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_may_be_complete(instance.id, instance.name)
-        AND @extschema@._inbox_is_complete(instance)
-    THEN
-        -- Its claims are kept for a retention from now on.
-        now := clock_timestamp();
-        SELECT now + s.retention INTO expiry FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
-        WHERE i.id = instance.id;
+    IF @extschema@._inbox_stores(instance.id, 'WAITING') THEN
+        ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
+        IF ready <> '{}' THEN
+            RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
+        END IF;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id) THEN
+        PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    RETURN false;
+    RETURN @extschema@._inbox_stores(instance.id, 'READY');
 END $$;
--- Deletes old instances and dead letters.
+
+-- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'arrival' AND NOT @extschema@._inbox_arrival_is_complete(declared, instance.id) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    END IF;
+    PERFORM @extschema@._inbox_release_successors(declared, instance);
+END $$;
+
+-- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    expiry  timestamptz := now + declared.retention;     -- a stream was to be kept for ever
+    waiting record;
+BEGIN
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
+    END LOOP;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended', last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+    IF declared.ordering = 'arrival' THEN
+        PERFORM @extschema@._inbox_dissolve_line(instance);
+    END IF;
+    UPDATE @extschema@.sequence_instance i SET
+        state = new_state, closed_at = now, closed_by_operator = by_operator,
+        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
+    WHERE i.id = instance;
+END $$;
+-- The steps in the life of a message, for all orderings. Every public function is made of them.
+
+-- Releases what waited for a message that has left this instance. The library calls this, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
+BEGIN
+    PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
+END $$;
+
+-- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process" it, and is stored as
+-- READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says that the instance has a READY message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, instance @extschema@.sequence_instance,
+    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+BEGIN
+    IF @extschema@._inbox_has_line(declared) THEN
+        old := (@extschema@._inbox_find_message(message.message_type, message.idempotence_id, false)).sequence_instance_id;
+    END IF;
+    IF decision = 'process' AND will_process THEN
+        IF coalesce(old, instance.id) IS NOT NULL THEN
+            PERFORM @extschema@._inbox_resolve_failure(message.message_type, message.idempotence_id, coalesce(old, instance.id));
+        END IF;
+        released := @extschema@._inbox_release_successors(declared, instance, place);
+    ELSE
+        message.sequence_instance_id := instance.id;
+        message.position := place;
+        message.state := CASE decision WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' ELSE 'FAILED' END;
+        IF decision = 'rejected' THEN
+            message.rejected_because := rejected_because;
+            message.last_error := reason;
+            PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+        ELSIF decision = 'buffered' THEN
+            instance := @extschema@._inbox_reopen(declared, instance);
+        END IF;
+        stored := @extschema@._inbox_store_message(message);
+        released := @extschema@._inbox_stores(instance.id, 'READY');
+    END IF;
+    IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
+        PERFORM @extschema@._inbox_message_has_passed(old);
+    END IF;
+END $$;
+
+-- Gives the INCOMING messages of a locked instance their places, in the order of their arrival.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+    verdict record;
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        RETURN instance;
+    END IF;
+    instance := @extschema@._inbox_open_line(declared, instance);
+    FOR message IN
+        SELECT m.* FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
+        ORDER BY m.id + 0     -- not through the primary key
+    LOOP
+        verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, true);
+        instance := verdict.instance;
+        PERFORM @extschema@._inbox_accept(
+            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
+    END LOOP;
+    RETURN @extschema@._inbox_lock_instance(instance.id);
+END $$;
+
+-- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence rejects it,
+-- or NULL if another transaction has claimed it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    verdict record;
+BEGIN
+    IF message.rejected AND message.position IS NULL AND @extschema@._inbox_has_positions(declared) THEN
+        RETURN 'position_unknown';
+    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared)) THEN
+        RETURN 'type_undeclared';
+    ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN
+        RETURN NULL;
+    END IF;
+
+    verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, false);
+    IF verdict.decision = 'rejected' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+        RETURN verdict.rejected_because;
+    ELSIF verdict.decision = 'buffered' THEN
+        UPDATE @extschema@.sequenced_message m
+        SET state = 'WAITING', next_attempt_at = NULL, rejected = false, rejected_because = NULL, state_changed_at = now
+        WHERE m.id = message.id;
+        PERFORM @extschema@._inbox_reopen(declared, instance);
+    ELSE
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    END IF;
+    RETURN 'requeued';
+END $$;
+
+-- Does the same without waiting for a transaction that has the message in flight.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    old_timeout text;
+    outcome     text;
+BEGIN
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    outcome := @extschema@._inbox_requeue(declared, instance, message);
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN outcome;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN NULL;
+END $$;
+
+-- Decides on everything in a locked instance that is due but not READY: incoming messages and retries.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    message @extschema@.sequenced_message;
+    outcome text;
+BEGIN
+    instance := @extschema@._inbox_settle(declared, instance);
+    IF NOT @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+        RETURN instance;
+    END IF;
+    FOR message IN
+        SELECT m.* FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED'
+          AND (m.next_attempt_at <= now) IS TRUE     -- in this form, not through the index of all due messages
+        ORDER BY m.position, m.created_at
+    LOOP
+        outcome := @extschema@._inbox_try_requeue(declared, instance, message);
+        IF outcome <> 'requeued' THEN
+            UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
+            PERFORM @extschema@._inbox_message_has_passed(instance.id);     -- with on_failure => 'skip', it holds nothing back any more
+        END IF;
+    END LOOP;
+    RETURN CASE WHEN FOUND THEN @extschema@._inbox_lock_instance(instance.id) ELSE instance END;
+END $$;
+
+-- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns NULL if
+-- there is no such message. For "with_time", see _inbox_mark_processed().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    kind    text := CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END;
+    message @extschema@.sequenced_message;
+BEGIN
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, with_time),
+            @extschema@._inbox_release_successors(declared, instance, message.position),
+            @extschema@._inbox_count(kind, message.message_type, 'released');
+        IF message.attempts > 0 THEN
+            PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
+        END IF;
+    END IF;
+    RETURN message;
+END $$;
+
+-- The handler has failed after a savepoint that was set too late. An answer of false would lose the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_processed_here(message text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('this transaction itself has processed message "%s"', @extschema@._inbox_shorten(message)),
+        DETAIL = 'It would count as processed after the commit, although its handler has failed.',
+        HINT = 'Set the savepoint before the message is received. Roll back to it, or roll back everything, and then record the failure.';
+END $$;
+
+-- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    error text, retry_after interval, failures integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    stand record;
+BEGIN
+    message.next_attempt_at := clock_timestamp() + retry_after;
+    stand := @extschema@._inbox_place_failure(declared, instance, message, known);
+    message.sequence_instance_id := instance.id;
+    message.position := stand.place;
+    message.rejected_because := stand.rejected_because;
+    message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
+    message.attempts := failures;
+    message.last_error := error;
+    PERFORM @extschema@._inbox_store_failure(message);
+    IF instance.id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+    END IF;
+    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN     -- it has failed in another context before
+        PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
+    END IF;
+    PERFORM @extschema@._inbox_count(CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
+END $$;
+
+-- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
+-- is already processed or skipped, or if another instance has accepted it since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, error text, retry_after interval)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type   text := message.message_type;
+    key    text := message.idempotence_id;
+    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
+    is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
+    claim  record;
+BEGIN
+    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id, is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
+    IF claim.is_deleted THEN
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
+    ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
+        PERFORM @extschema@._inbox_raise_processed_here(key);
+    END IF;
+    RETURN claim.is_deleted;
+END $$;
+
+-- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a plain consumer.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
+    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+LANGUAGE plpgsql AS $$
+BEGIN
+    instance := @extschema@._inbox_lock_instance_of(stored);
+    declared := @extschema@._inbox_declaration(instance.name);
+    instance := @extschema@._inbox_settle(declared, instance);
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored AND m.sequence_instance_id IS NOT DISTINCT FROM instance.id;
+END $$;
+-- Housekeeping of instances and stored messages.
 
 -- Deletes the expired dead letters of plain consumers. Returns their number.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
@@ -2641,6 +4004,31 @@ BEGIN
     RETURN removed;
 END $$;
 
+-- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing back, and the
+-- error texts of skipped messages, which can contain personal data. Returns the number of changes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    ended_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    old          bigint[];
+BEGIN
+    old := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
+          AND (m.state = 'SKIPPED' OR (
+              SELECT m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
+                  SELECT FROM @extschema@.sequenced_message w WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_has_positions(s) AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+        ORDER BY m.state_changed_at
+        LIMIT batch_size
+        FOR UPDATE SKIP LOCKED);
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state = 'FAILED';
+    UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
+    RETURN cardinality(old);
+END $$;
+
 -- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
 -- a list, returns any of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
@@ -2659,28 +4047,23 @@ BEGIN
           AND (candidates IS NULL OR i.id = ANY (candidates))
           AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
           AND NOT EXISTS (
-              SELECT FROM @extschema@.sequential_inbox_idempotence c
+              SELECT FROM @extschema@._inbox_instance_claim c
               WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
               WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+                  m.state IN ('WAITING', 'READY', 'INCOMING') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
         LIMIT batch_size);
 END $$;
 
--- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. Such
--- instances also have claims of their own, which are kept for claim_retention. If a declaration gives a stream an end, its instances
--- get one, too. Returns the number of changes.
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. If a
+-- declaration gives a stream an end, its instances get one, too. Returns the number of changes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    now            timestamptz := clock_timestamp();
-    claimed_before timestamptz := now - @extschema@._inbox_read_setting('claim_retention')::interval;
-    ended          record;
-    type           text;
-    old            text[];
-    changes        bigint := 0;
-    count          bigint;
+    now     timestamptz := clock_timestamp();
+    ended   record;
+    changes bigint;
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
     WHERE i.id = ANY (ARRAY(
@@ -2701,37 +4084,99 @@ BEGIN
         UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
         changes := changes + 1;
     END LOOP;
-
-    FOR type IN
-        SELECT t.message_type FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
-    LOOP
-        old := ARRAY(
-            SELECT c.idempotence_id
-            FROM (
-                SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
-                WHERE o.message_type = type
-                ORDER BY o.idempotence_id
-                LIMIT batch_size) AS c
-            WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
-                SELECT FROM @extschema@.sequenced_message m
-                WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL));
-        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = ANY (old);
-        GET DIAGNOSTICS count = ROW_COUNT;
-        changes := changes + count;
-    END LOOP;
     RETURN changes;
 END $$;
--- Claiming messages.
+
+-- Ends the instances whose retention is over.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(batch_size integer, OUT closed bigint, OUT expired bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    overdue record;
+BEGIN
+    closed := 0;
+    expired := 0;
+    -- An uncommitted claim locks its instance, so this skips the instance.
+    FOR overdue IN
+        SELECT i.id, i.name
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
+          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        LIMIT batch_size
+        FOR UPDATE OF i SKIP LOCKED
+    LOOP
+        DECLARE
+            declared @extschema@.sequence_type := @extschema@._inbox_declaration(overdue.name);
+        BEGIN
+            IF @extschema@._inbox_is_complete(declared, overdue.id) THEN
+                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
+                closed := closed + 1;
+            ELSE
+                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
+                expired := expired + 1;
+            END IF;
+        END;
+    END LOOP;
+END $$;
+
+-- Does one batch of each kind of work above. "more" says that one of them has a backlog.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    kept  bigint;
+    ended bigint[];
+BEGIN
+    -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
+    LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
+    kept := @extschema@._inbox_keep_streams(batch_size);
+    more := @extschema@._inbox_expire_stream_claims(batch_size);
+    SELECT e.* INTO closed, expired FROM @extschema@._inbox_end_overdue_instances(batch_size) AS e;
+
+    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
+    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
+    ended := @extschema@._inbox_removable_instances(ended, batch_size);     -- a message may have arrived before the lock
+    DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
+    GET DIAGNOSTICS removed = ROW_COUNT;
+
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size), @extschema@._inbox_remove_leftovers(batch_size))
+        >= batch_size OR more;
+END $$;
+-- Claiming messages, without regard to their order.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    declared @extschema@.sequence_type;
+    instance bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
+    SELECT i.id INTO instance
+    FROM @extschema@.sequence_instance i
+    WHERE i.name = sequence_name AND i.context_id = context_id;
+    IF FOUND THEN
+        RETURN instance;
+    END IF;
+
+    PERFORM @extschema@._inbox_lock_declarations();
+    declared := @extschema@._inbox_declaration(sequence_name);
+    IF declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+    RETURN (@extschema@._inbox_lock_context(declared, context_id)).id;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
+    'returns the id of the sequence instance of a context, and creates the instance if there is none';
 
 -- Claims a message for a plain consumer. Returns false for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
     END IF;
-    IF @extschema@._inbox_insert_plain_claim(consumer, message_id) THEN
+    IF @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
         RETURN true;
     END IF;
@@ -2743,23 +4188,37 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    declared @extschema@.sequence_type;
+    old      bigint;
 BEGIN
     IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
-    ELSIF NOT EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id) THEN
+    END IF;
+    -- The type decides where the claim lives. It need not be declared.
+    SELECT s.* INTO declared
+    FROM @extschema@.sequence_instance i
+    JOIN @extschema@.sequence_type s
+        ON s.name = coalesce((SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = message_type), i.name)
+    WHERE i.id = sequence_instance_id;
+    IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
+    ELSIF @extschema@._inbox_has_line(declared) THEN
+        PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, NULL, NULL);
     END IF;
-    INSERT INTO @extschema@.sequential_inbox_idempotence AS c (message_type, idempotence_id, sequence_instance_id)
-    VALUES (message_type, idempotence_id, sequence_instance_id)
-    ON CONFLICT DO NOTHING;
-    IF FOUND THEN
-        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
-        RETURN true;
+    IF NOT @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_has_line(declared) THEN
+        old := (@extschema@._inbox_find_message(message_type, idempotence_id, false)).sequence_instance_id;
     END IF;
-    RETURN false;
+    PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
+    IF old IS NOT NULL THEN
+        PERFORM @extschema@._inbox_message_has_passed(old);
+    END IF;
+    RETURN true;
 END $$;
 
--- Claims the messages in the order of their ids, so that two batches cannot deadlock.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -2767,7 +4226,7 @@ DECLARE
     claimed   text[];
     message   text;
 BEGIN
-    PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
+    PERFORM @extschema@._inbox_check_consumer(consumer);
     IF message_ids IS NULL THEN
         PERFORM @extschema@._inbox_check_text('message_ids', NULL, 0);
     END IF;
@@ -2779,8 +4238,7 @@ BEGIN
         PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
     END IF;
 
-    claimed := @extschema@._inbox_insert_plain_claims(
-        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
+    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE NOT is_latest OR EXISTS (
@@ -2798,458 +4256,126 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    size integer;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
     PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
     IF jsonb_typeof(attributes) <> 'object' THEN
         PERFORM @extschema@._inbox_raise_invalid(
             'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
             'Pass for example ''{"source": "orders"}''.');
     END IF;
-    SELECT octet_length((coalesce(c.attributes, '{}') || attributes)::text) INTO size
-    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = consumer AND c.message_id = message_id
-    ORDER BY c.place DESC LIMIT 1;
-    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
-    RETURN @extschema@._inbox_update_plain_claim(consumer, message_id, NULL, NULL, attributes);
+    RETURN @extschema@._inbox_annotate_claim(consumer, message_id, attributes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
     'merges attributes into the claim of a plain consumer; false: there is no such claim';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    claim record;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
-    claim := @extschema@._inbox_delete_plain_claim(consumer, message_id, true);
-    IF claim.is_deleted THEN
-        DELETE FROM @extschema@.sequenced_message m      -- the trace of inbox_skip()
-        WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL;
+    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
+    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+        RETURN false;
     END IF;
-    RETURN claim.is_deleted;
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED';
+    RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
     'deletes the claim of a plain consumer, so that a replay is processed again; false: there is no such claim';
+-- Receiving the messages of declared sequences. Each edition has its own inbox_receive(), which calls _inbox_receive().
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    declared @extschema@.sequence_type;
-    instance bigint;
-BEGIN
-    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
-    SELECT i.id INTO instance
-    FROM @extschema@.sequence_instance i
-    WHERE i.name = sequence_name AND i.context_id = context_id;
-    IF FOUND THEN
-        RETURN instance;
-    END IF;
-
-    -- This only locks the table, so that the declaration cannot change after it was read.
-    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;
-    END IF;
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
-    IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
-    END IF;
-    RETURN (@extschema@._inbox_lock_context(sequence_name, declared.ordering, context_id)).id;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
-    'returns the id of the sequence instance of a context, and creates the instance if there is none';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
-LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
--- Receiving the messages of declared sequences.
-
--- Stores a message that has to wait. A rejected message becomes a dead letter and loses its claim. A message that has
--- failed before keeps its record.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
-    type text, key text, instance @extschema@.sequence_instance, place bigint, rejection text,
-    new_payload bytea, new_message_key bytea, new_headers jsonb)
-RETURNS bigint
+-- Returns the declaration of a message type, and checks the arguments of inbox_receive().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 DECLARE
-    now         timestamptz := clock_timestamp();
-    is_rejected boolean := rejection IS NOT NULL;
-    new_state   text := CASE WHEN is_rejected THEN 'FAILED' ELSE 'WAITING' END;
-    stored      bigint;
+    declared @extschema@.sequence_type;
 BEGIN
-    PERFORM @extschema@._inbox_check_content(new_payload, new_message_key, new_headers);
-    INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, last_error, state_changed_at,
-         payload, message_key, headers)
-    VALUES
-        (type, key, instance.id, place, new_state, is_rejected, rejection, now,
-         new_payload, new_message_key, new_headers)
-    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
-        sequence_instance_id = EXCLUDED.sequence_instance_id,
-        position = EXCLUDED.position,
-        state = EXCLUDED.state,
-        rejected = EXCLUDED.rejected,
-        last_error = coalesce(EXCLUDED.last_error, m.last_error),
-        next_attempt_at = NULL,
-        state_changed_at = EXCLUDED.state_changed_at,
-        payload = EXCLUDED.payload,
-        message_key = EXCLUDED.message_key,
-        headers = EXCLUDED.headers
-    RETURNING m.id INTO stored;
-    IF is_rejected THEN
-        PERFORM @extschema@._inbox_delete_claim(type, key, instance.id);
-    ELSIF instance.state = 'CLOSED' THEN
-        PERFORM @extschema@._inbox_reopen(instance);
+    PERFORM @extschema@._inbox_lock_declarations();
+    IF @extschema@._inbox_is_valid_key(type, key) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('message_type', type, 'idempotence_id', key);
     END IF;
-    RETURN stored;
+    declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+    IF declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', type);
+    ELSIF NOT @extschema@._inbox_is_valid_key(type, context) THEN
+        PERFORM @extschema@._inbox_check_text('context_id', context, 1024);
+    END IF;
+    RETURN declared;
 END $$;
 
--- Arrival ordering: receives a message. Only a context with messages in line has an open instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_by_arrival(
-    sequence text, type text, key text, context text, is_recording boolean, payload bytea, message_key bytea, headers jsonb,
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_message(
+    message @extschema@.sequenced_message, context text,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    instance   @extschema@.sequence_instance;
-    known      @extschema@.sequenced_message;
-    home       bigint;
-    is_claimed boolean;
+    declared  @extschema@.sequence_type := @extschema@._inbox_declaration_for(message.message_type, message.idempotence_id, context);
+    verdict   record;
+    duplicate record;
+    accepted  record;
 BEGIN
-    -- If a failure was recorded while this waited for the claim, the inner block gives the claim back, and this begins again. Locks of
-    -- instances come before claims.
-    LOOP
-        SELECT i.id INTO home FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
-        PERFORM @extschema@._inbox_lock_contexts(type, key, home);
-        IF current_setting('transaction_isolation') = 'read committed' THEN
-            instance := @extschema@._inbox_lock_line(sequence, context);
-        ELSE
-            -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
-            instance := @extschema@._inbox_lock_context(sequence, 'arrival', context);
-        END IF;
-        BEGIN
-            is_claimed := NOT EXISTS (
-                    SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key)
-                AND @extschema@._inbox_insert_plain_claim(chr(1) || type, key);
-            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
-                SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN');
-            RAISE SQLSTATE 'IB001';
-        EXCEPTION
-            WHEN SQLSTATE 'IB001' THEN NULL;
-        END;
-    END LOOP;
-
-    IF NOT is_claimed THEN
-        decision := 'duplicate';
-        SELECT m.id, m.sequence_instance_id INTO message_id, sequence_instance_id
-        FROM @extschema@.sequenced_message m
-        WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
-        released := @extschema@._inbox_stores(coalesce(sequence_instance_id, instance.id), 'READY');
+    IF context IS NULL THEN
+        decision := 'direct';
+        released := false;
         RETURN;
     END IF;
-
-    SELECT m.* INTO known
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
-    IF known.sequence_instance_id <> instance.id THEN
-        known.position := NULL;
-    END IF;
-    sequence_instance_id := instance.id;
-    IF NOT is_recording AND @extschema@._inbox_first_in_line(instance.id) < coalesce(known.position, 9223372036854775807) THEN
-        decision := 'buffered';
-        reason := 'waits for an earlier message of its context';
-        message_id := @extschema@._inbox_store_message(
-            type, key, instance, coalesce(known.position, @extschema@._inbox_end_of_line(instance.id)), NULL,
-            payload, message_key, headers);
-        released := @extschema@._inbox_stores(instance.id, 'READY');
+    verdict := @extschema@._inbox_admit(
+        declared, context, message.message_type, message.idempotence_id, @extschema@._inbox_given_position(declared, message.position), true);
+    decision := verdict.decision;
+    IF decision = 'duplicate' THEN
+        duplicate := @extschema@._inbox_describe_duplicate(declared, context, message);
+        reason := duplicate.reason;
+        sequence_instance_id := duplicate.instance;
+        message_id := duplicate.stored;
+        released := duplicate.released;
     ELSE
-        decision := 'process';
-        PERFORM @extschema@._inbox_resolve_failure(type, key, coalesce(known.sequence_instance_id, instance.id, 0));
-        released := instance.id IS NOT NULL AND @extschema@._inbox_release_successors(instance);
-    END IF;
-    IF known.sequence_instance_id IS DISTINCT FROM instance.id AND known.id IS NOT NULL THEN
-        PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_lock_instance(known.sequence_instance_id));
+        accepted := @extschema@._inbox_accept(
+            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+        reason := verdict.reason;
+        sequence_instance_id := (verdict.instance).id;
+        message_id := accepted.stored;
+        released := accepted.released;
     END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     message_type text, idempotence_id text, context_id text,
     payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
 DECLARE
-    declared      record;
-    instance      @extschema@.sequence_instance;
-    verdict       record;
-    processed_at  timestamptz;
-    is_claimed    boolean;
-    is_missing    boolean;
-    first_context text;
-    old_timeout   text;
+    message     @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
+    old_timeout text;
 BEGIN
-    IF wait IS NOT TRUE THEN
+    IF wait THEN
+        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released FROM @extschema@._inbox_receive_message(message, context_id) AS r;
+    ELSE
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
         BEGIN
             old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-            SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
-            FROM @extschema@.inbox_receive(
-                message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+            SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released FROM @extschema@._inbox_receive_message(message, context_id) AS r;
             PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
         EXCEPTION
             WHEN lock_not_available THEN
-                decision := @extschema@._inbox_count('sequence', message_type, 'in_flight');
+                decision := 'in_flight';
                 released := false;
         END;
-        RETURN;
-    END IF;
-
-    -- This only locks the table, so that nobody can change the declaration. On Citus, LOCK TABLE would involve all nodes.
-    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
-    IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
-    END IF;
-    SELECT t.release_condition, t.predecessors, s.name, s.ordering, s.retention, s.recording_until,
-        @extschema@._inbox_is_stream(s.ordering, s.required_types) AS is_stream,
-        EXISTS (
-            SELECT FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.message_type = message_type AND c.idempotence_id = idempotence_id) AS is_claimed
-    INTO declared
-    FROM @extschema@.sequence_message_type t
-    JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-    WHERE t.message_type = message_type;
-    IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_raise_undeclared('message type', message_type);
-    ELSIF context_id IS NULL THEN
-        decision := @extschema@._inbox_count('sequence', message_type, 'direct');
-        released := false;
-        RETURN;
-    ELSIF NOT octet_length(context_id) BETWEEN 1 AND 1024 THEN
-        PERFORM @extschema@._inbox_check_text('context_id', context_id, 1024);
-    ELSIF declared.ordering = 'arrival' THEN
-        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
-        FROM @extschema@._inbox_receive_by_arrival(
-            declared.name, message_type, idempotence_id, context_id, coalesce(declared.recording_until > clock_timestamp(), false),
-            payload, message_key, headers) AS r;
-        decision := @extschema@._inbox_count('sequence', message_type, decision);
-        RETURN;
-    ELSIF declared.ordering = 'conditions' THEN
-        position := NULL;
-    ELSIF (position BETWEEN 1 AND 9223372036854775806) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_position(declared.name, position);
-    END IF;
-
-    -- A duplicate needs no lock. At other isolation levels, the claim may have been given back after the snapshot.
-    IF declared.is_claimed AND current_setting('transaction_isolation') = 'read committed'
-        OR declared.ordering = 'position' AND @extschema@._inbox_ring_has(chr(1) || message_type, idempotence_id)
-    THEN
-        decision := 'duplicate';
-    ELSE
-        instance := @extschema@._inbox_lock_context(declared.name, declared.ordering, context_id);
-        verdict := @extschema@._inbox_decide(
-            instance, message_type, idempotence_id, position,
-            declared.release_condition, declared.predecessors, declared.recording_until);
-        IF declared.is_stream THEN
-            is_claimed := @extschema@._inbox_insert_claim(message_type, idempotence_id, instance.id);
-        ELSE
-            IF verdict.decision = 'process' THEN
-                processed_at := clock_timestamp();
-            END IF;
-            INSERT INTO @extschema@.sequential_inbox_idempotence
-                (message_type, idempotence_id, sequence_instance_id, processed_at)
-            VALUES (message_type, idempotence_id, instance.id, processed_at)
-            ON CONFLICT DO NOTHING;
-            is_claimed := FOUND;
-        END IF;
-        decision := CASE WHEN is_claimed THEN verdict.decision ELSE 'duplicate' END;
-    END IF;
-
-    IF decision = 'duplicate' THEN
-        SELECT m.id, m.sequence_instance_id INTO message_id, sequence_instance_id
-        FROM @extschema@.sequenced_message m
-        WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id AND m.sequence_instance_id IS NOT NULL;
-        SELECT i.id, i.context_id INTO sequence_instance_id, first_context
-        FROM @extschema@.sequence_instance i
-        WHERE i.id = coalesce((
-            SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.message_type = message_type AND c.idempotence_id = idempotence_id), sequence_instance_id);
-        IF first_context IS DISTINCT FROM context_id THEN     -- NULL: the ring does not know the context
-            SELECT i.* INTO instance
-            FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context_id;
-            is_missing := declared.ordering = 'position' AND (declared.recording_until > clock_timestamp()) IS NOT TRUE
-                AND @extschema@._inbox_position_conflict(instance, message_type, idempotence_id, position) IS NULL;
-            IF is_missing AND (
-                first_context IS NOT NULL OR instance.id IS NULL OR instance.next_position = 1 AND instance.processed_ahead = '{}')
-            THEN
-                -- A duplicate would have its position there. This context would wait for it forever.
-                PERFORM @extschema@._inbox_raise_invalid(
-                    format('two messages of type "%s" have the id "%s"',
-                        @extschema@._inbox_shorten(message_type), @extschema@._inbox_shorten(idempotence_id)),
-                    format('One was received in %s, the other one has position %s in context "%s".',
-                        coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
-                        position, @extschema@._inbox_shorten(context_id)),
-                    'Use ids that are unique for each message type.');
-            END IF;
-            reason := CASE
-                WHEN first_context IS NOT NULL THEN format('the message was received in context "%s"', first_context)
-                WHEN is_missing THEN format('a message with this id was received, but not at position %s', position)
-            END;
-            sequence_instance_id := coalesce(sequence_instance_id, instance.id);
-        END IF;
-        released := @extschema@._inbox_stores(sequence_instance_id, 'READY');
-    ELSIF decision = 'process' THEN
-        sequence_instance_id := instance.id;
-        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, instance.id);
-        released := @extschema@._inbox_release_successors(instance, position);
-    ELSE
-        sequence_instance_id := instance.id;
-        reason := verdict.reason;
-        message_id := @extschema@._inbox_store_message(
-            message_type, idempotence_id, instance, position, CASE decision WHEN 'rejected' THEN reason END,
-            payload, message_key, headers);
-        released := @extschema@._inbox_stores(instance.id, 'READY');
     END IF;
     decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_receive_in_order(text, text, text, bigint);
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
--- Handing out stored messages.
+-- Handing out stored messages, one for each transaction.
 
--- Gives the caller the claim of a stored message. Only a failed message has none: here its claim is taken first, and
--- then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in
--- the meantime.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(message @extschema@.sequenced_message) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF message.state <> 'FAILED' THEN
-        RETURN message.state <> 'SKIPPED';
-    ELSIF NOT @extschema@._inbox_insert_claim(message.message_type, message.idempotence_id, message.sequence_instance_id) THEN
-        RETURN false;
-    END IF;
-
-    PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = message.id AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
-    FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
-    IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_delete_claim(message.message_type, message.idempotence_id, message.sequence_instance_id);
-        RETURN false;
-    END IF;
-    RETURN true;
-END $$;
-
--- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns false if the sequence does not
--- accept it any more, and NULL if another transaction has claimed it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
-RETURNS boolean
+-- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    declared record;
-    decision text;
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
+    first    bigint;
 BEGIN
-    IF message.rejected AND message.position IS NULL AND instance.next_position IS NOT NULL THEN
-        RETURN false;     -- its place is unknown until it is sent again
-    ELSIF NOT @extschema@._inbox_claim_stored(message) THEN
-        RETURN NULL;
-    END IF;
-
-    SELECT t.release_condition, t.predecessors, s.recording_until INTO declared
-    FROM @extschema@.sequence_message_type t
-    JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-    WHERE t.message_type = message.message_type AND s.name = instance.name;
-    IF FOUND THEN
-        decision := (@extschema@._inbox_decide(
-            instance, message.message_type, message.idempotence_id, message.position,
-            declared.release_condition, declared.predecessors, declared.recording_until)).decision;
-    END IF;
-    IF coalesce(decision, 'rejected') = 'rejected' THEN     -- NULL: its type is not declared
-        PERFORM @extschema@._inbox_delete_claim(message.message_type, message.idempotence_id, instance.id);
-        RETURN false;
-    ELSIF decision = 'buffered' THEN
-        UPDATE @extschema@.sequenced_message m
-        SET state = 'WAITING', next_attempt_at = NULL, rejected = false, state_changed_at = now
-        WHERE m.id = message.id;
-        PERFORM @extschema@._inbox_reopen(instance);
-    ELSE
-        PERFORM @extschema@._inbox_mark_ready(instance.id, ARRAY[message.id]);
-    END IF;
-    RETURN true;
-END $$;
-
--- Does the same without waiting for a transaction that has the message in flight.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    old_timeout text;
-    is_requeued boolean;
-BEGIN
-    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-    is_requeued := @extschema@._inbox_requeue(instance, message);
-    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-    RETURN is_requeued;
-EXCEPTION
-    WHEN lock_not_available THEN
-        RETURN NULL;
-END $$;
-
--- Requeues the failed messages of a locked instance that are due. Returns whether any of them has changed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue_due(instance @extschema@.sequence_instance) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now         timestamptz := clock_timestamp();
-    message     @extschema@.sequenced_message;
-    is_requeued boolean;
-    is_changed  boolean := false;
-BEGIN
-    FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.next_attempt_at <= now
-        ORDER BY m.position, m.created_at
-    LOOP
-        is_requeued := @extschema@._inbox_try_requeue(instance, message);
-        IF NOT is_requeued THEN
-            UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL, rejected = true WHERE m.id = message.id;
-        END IF;
-        is_changed := is_changed OR is_requeued IS NOT NULL;
-    END LOOP;
-    RETURN is_changed;
-END $$;
-
--- Hands out the first READY message of a locked instance and marks it as processed. Returns NULL if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(instance @extschema@.sequence_instance)
-RETURNS @extschema@.sequenced_message
-LANGUAGE plpgsql AS $$
-DECLARE
-    message @extschema@.sequenced_message;
-BEGIN
-    DELETE FROM @extschema@.sequenced_message m
-    WHERE m.id = (
-        SELECT o.id FROM @extschema@.sequenced_message o
-        WHERE o.sequence_instance_id = instance.id AND o.state = 'READY'
-        ORDER BY o.position, o.created_at
-        LIMIT 1)
-    RETURNING m.* INTO message;
-    IF FOUND THEN
-        PERFORM @extschema@._inbox_mark_processed(message.message_type, message.idempotence_id, instance.id);
-        PERFORM @extschema@._inbox_release_successors(instance, message.position);
-    END IF;
-    RETURN message;
+    instance := @extschema@._inbox_catch_up(declared, instance);
+    SELECT f.id INTO first FROM @extschema@._inbox_first_ready(instance.id) AS f (id);
+    RETURN @extschema@._inbox_hand_out(declared, instance, first, true);
 END $$;
 
 -- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it.
@@ -3259,59 +4385,85 @@ DECLARE
     now     timestamptz := clock_timestamp();
     message @extschema@.sequenced_message;
 BEGIN
-    -- Another transaction may have given the message up, or postponed it, since the caller found it.
+    -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
     WHERE m.id = message_id AND m.next_attempt_at <= now
     FOR UPDATE SKIP LOCKED;
-    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(message) THEN
+    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
     END IF;
-    DELETE FROM @extschema@.sequenced_message m WHERE m.id = message.id;
-    PERFORM @extschema@._inbox_mark_processed(message.message_type, message.idempotence_id, NULL);
-    RETURN message;
+    RETURN @extschema@._inbox_hand_out(NULL, NULL, message.id, true);
 END $$;
 
--- Hands out a message of any instance or plain consumer, without waiting for another transaction. If a candidate has
--- nothing to hand out, the inner block is rolled back. So no lock on it remains while the message of another one is processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
+-- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF consumers IS NOT NULL THEN
+        RETURN ARRAY(
+            SELECT unnest(consumers)
+            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+            UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
+                WHERE m.invalid ->> 'consumer' = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
+    END IF;
+    RETURN ARRAY(
+        WITH RECURSIVE type (name) AS (
+            SELECT min(m.message_type) FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
+            UNION ALL
+            SELECT (
+                SELECT min(m.message_type) FROM @extschema@.sequenced_message m
+                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name)
+            FROM type t WHERE t.name IS NOT NULL)
+        SELECT t.name FROM type t);
+END $$;
+
+-- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction. If there is
+-- nothing to hand out, the block is rolled back, so that no lock remains while the message of another instance is processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
-    now         timestamptz := clock_timestamp();
-    types       text[];
-    candidate   record;
-    seen        bigint[] := '{}';
-    is_changed  boolean;
-    changed     bigint[] := '{}';
-    instance    @extschema@.sequence_instance;
     message     @extschema@.sequenced_message;
     old_timeout text;
 BEGIN
-    IF consumers IS NOT NULL THEN
-        types := ARRAY(
-            SELECT unnest(consumers)
-            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers));
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    IF instance IS NULL THEN
+        message := @extschema@._inbox_hand_out_plain(stored);
     ELSE
-        types := ARRAY(
-            WITH RECURSIVE type (name) AS (
-                SELECT min(m.message_type) FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
-                UNION ALL
-                SELECT (
-                    SELECT min(m.message_type) FROM @extschema@.sequenced_message m
-                    WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name)
-                FROM type t WHERE t.name IS NOT NULL)
-            SELECT t.name FROM type t);
+        PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE NOWAIT;
+        message := @extschema@._inbox_hand_out_first(@extschema@._inbox_lock_instance(instance));
     END IF;
+    IF message.id IS NULL THEN
+        RAISE lock_not_available;
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN message;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN NULL;
+END $$;
 
+-- Hands out a message of any instance or plain consumer.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    types     text[] := @extschema@._inbox_due_types(consumers);
+    candidate record;
+    seen      bigint[] := '{}';
+    undecided bigint[] := '{}';
+    instance  @extschema@.sequence_instance;
+    message   @extschema@.sequenced_message;
+BEGIN
     -- The index has the messages of each type in their order. The type with the oldest message comes first.
     FOR candidate IN
-        SELECT m.id, m.instance
+        SELECT m.id, m.instance, m.state
         FROM (
             SELECT name, (SELECT min(m.next_attempt_at) FROM @extschema@.sequenced_message m WHERE m.message_type = name) AS due
             FROM unnest(types) AS name
             ORDER BY due) AS t
         CROSS JOIN LATERAL (
-            SELECT m.id, m.sequence_instance_id AS instance
+            SELECT m.id, m.sequence_instance_id AS instance, m.state
             FROM @extschema@.sequenced_message m
             WHERE m.message_type = t.name AND m.next_attempt_at <= now
             ORDER BY m.next_attempt_at
@@ -3320,37 +4472,20 @@ BEGIN
             OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
     LOOP
         CONTINUE WHEN candidate.instance = ANY (seen);
-        is_changed := false;
-        BEGIN
-            old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-            IF candidate.instance IS NULL THEN
-                message := @extschema@._inbox_hand_out_plain(candidate.id);
-            ELSE
-                PERFORM FROM @extschema@.sequence_instance i WHERE i.id = candidate.instance FOR NO KEY UPDATE NOWAIT;
-                instance := @extschema@._inbox_lock_instance(candidate.instance);
-                is_changed := @extschema@._inbox_requeue_due(instance);
-                message := @extschema@._inbox_hand_out(instance);
-            END IF;
-            IF message.id IS NULL THEN
-                RAISE lock_not_available;
-            END IF;
-            PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+        message := @extschema@._inbox_try_hand_out(candidate.instance, candidate.id);
+        IF message.id IS NOT NULL THEN
             RETURN message;
-        EXCEPTION
-            WHEN lock_not_available THEN
-                NULL;
-        END;
-        seen := seen || candidate.instance;
-        IF is_changed THEN
-            changed := changed || candidate.instance;
+        ELSIF candidate.state <> 'READY' THEN
+            undecided := undecided || candidate.instance;
         END IF;
+        seen := seen || candidate.instance;
     END LOOP;
 
-    -- There is nothing to process. So the messages whose turn has not come can change to WAITING now, or to dead letters.
+    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead letters.
     FOR instance IN
-        SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (changed) FOR NO KEY UPDATE SKIP LOCKED
+        SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (undecided) FOR NO KEY UPDATE SKIP LOCKED
     LOOP
-        PERFORM @extschema@._inbox_requeue_due(@extschema@._inbox_lock_instance(instance.id));
+        PERFORM @extschema@._inbox_catch_up(@extschema@._inbox_declaration(instance.name), @extschema@._inbox_lock_instance(instance.id));
     END LOOP;
     RETURN NULL;
 END $$;
@@ -3364,37 +4499,24 @@ RETURNS TABLE (
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off AS $$
 #variable_conflict use_column
 DECLARE
-    has_failed boolean;
-    kind       text;
-    home       @extschema@.sequence_instance;
-    message    @extschema@.sequenced_message;
+    home    @extschema@.sequence_instance;
+    message @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
     IF instance IS NULL THEN
         message := @extschema@._inbox_sweep(consumers);
         SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
-    ELSE
-        has_failed := @extschema@._inbox_stores(instance, 'FAILED');
-        IF NOT has_failed AND NOT @extschema@._inbox_stores(instance, 'READY') THEN
-            RETURN;
-        END IF;
+    ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED') OR @extschema@._inbox_stores(instance, 'INCOMING') THEN
         home := @extschema@._inbox_lock_instance(instance);
         IF NOT home.name = ANY (consumers) THEN
             RETURN;
-        ELSIF has_failed THEN
-            PERFORM @extschema@._inbox_requeue_due(home);
         END IF;
-        message := @extschema@._inbox_hand_out(home);
+        message := @extschema@._inbox_hand_out_first(home);
     END IF;
 
     IF message.id IS NOT NULL THEN
         -- Tells inbox_fail_message() until the transaction ends, or goes back to an earlier savepoint.
         PERFORM set_config('inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
-        kind := CASE WHEN home.id IS NULL THEN 'consumer' ELSE 'sequence' END;
-        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
-        IF message.attempts > 0 THEN
-            PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
-        END IF;
         RETURN QUERY SELECT
             message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
             message.position, message.attempts, message.payload, message.message_key, message.headers,
@@ -3403,182 +4525,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_next IS
     'hands out the next stored message that can be processed now, and marks it as processed in this transaction';
--- Failures.
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(
-    type text, key text, instance bigint, place bigint, is_rejected boolean, failures integer, error text,
-    due timestamptz, new_payload bytea, new_message_key bytea, new_headers jsonb)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    now     timestamptz := clock_timestamp();
-    failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(error, 2000)));
-BEGIN
-    PERFORM @extschema@._inbox_check_content(new_payload, new_message_key, new_headers);
-    INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, attempts, last_error, errors,
-         next_attempt_at, state_changed_at, payload, message_key, headers)
-    VALUES
-        (type, key, instance, place, 'FAILED', is_rejected, coalesce(failures, 0) + 1, left(error, 1000000), failure,
-         due, now, new_payload, new_message_key, new_headers)
-    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
-        sequence_instance_id = EXCLUDED.sequence_instance_id,
-        position = EXCLUDED.position,
-        state = EXCLUDED.state,
-        rejected = EXCLUDED.rejected,
-        attempts = m.attempts + 1,
-        last_error = EXCLUDED.last_error,
-        errors = (EXCLUDED.errors || m.errors) - 10,
-        next_attempt_at = EXCLUDED.next_attempt_at,
-        state_changed_at = EXCLUDED.state_changed_at,
-        payload = coalesce(EXCLUDED.payload, m.payload),
-        message_key = coalesce(EXCLUDED.message_key, m.message_key),
-        headers = coalesce(EXCLUDED.headers, m.headers);
-END $$;
-
--- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
--- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that only looks
--- like a new one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    own   bigint := pg_current_xact_id()::text;
-    later bigint := writer::text::bigint - own & 4294967295;     -- an xid has 32 bits
-BEGIN
-    RETURN later < 2147483648 AND pg_xact_status((own + later)::text::xid8) = 'in progress';
-EXCEPTION
-    WHEN invalid_parameter_value THEN
-        RETURN false;
-END $$;
-
--- Whether this transaction has written the claim of a message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(type text, key text, instance bigint) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    ring_name text := @extschema@._inbox_ring_name(type, instance);
-    writer    xid;
-BEGIN
-    SELECT c.xmin INTO writer
-    FROM @extschema@.sequential_inbox_idempotence c
-    WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance;
-    IF NOT FOUND AND ring_name IS NOT NULL THEN
-        SELECT c.xmin INTO writer FROM (
-            SELECT o.xmin FROM @extschema@.inbox_claim_0 o WHERE o.consumer = ring_name AND o.message_id = key
-            UNION ALL
-            SELECT o.xmin FROM @extschema@.inbox_claim_1 o WHERE o.consumer = ring_name AND o.message_id = key
-            UNION ALL
-            SELECT o.xmin FROM @extschema@.inbox_claim_2 o WHERE o.consumer = ring_name AND o.message_id = key) AS c;
-    END IF;
-    RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
-END $$;
-
--- The handler has failed after a savepoint that was set too late. An answer of false would lose the message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_processed_here(message text) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    RAISE object_not_in_prerequisite_state USING
-        MESSAGE = format('this transaction itself has processed message "%s"', @extschema@._inbox_shorten(message)),
-        DETAIL = 'It would count as processed after the commit, although its handler has failed.',
-        HINT = 'Set the savepoint before the message is received. Roll back to it, or roll back everything, and then record the failure.';
-END $$;
-
--- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
--- is already processed or skipped, or if another instance has accepted it since.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    type text, key text, instance @extschema@.sequence_instance, place bigint, error text, retry_after interval,
-    new_payload bytea, new_message_key bytea, new_headers jsonb)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now         timestamptz := clock_timestamp();
-    declared    @extschema@.sequence_type;
-    is_new      boolean;
-    is_deleted  boolean := false;
-    failures    integer;
-    known       @extschema@.sequenced_message;
-    is_rejected boolean := false;
-BEGIN
-    IF retry_after < interval '0' OR retry_after > interval '1000 years' THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('retry_after must be between 0 and 1000 years: "%s"', retry_after),
-            'The message is retried when this time is over.', 'Pass an interval such as ''5 minutes''.');
-    END IF;
-
-    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
-    is_new := @extschema@._inbox_insert_claim(type, key, instance.id);
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    -- If the claim may be in the ring, it does not say whether the message is processed. It is, if it is not stored.
-    IF is_new OR coalesce(declared.ordering, 'conditions') = 'conditions'
-        OR EXISTS (
-            SELECT FROM @extschema@.sequenced_message m
-            WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL AND m.state <> 'SKIPPED')
-        OR NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types) AND EXISTS (
-            SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key)
-    THEN
-        SELECT d.* INTO is_deleted, failures FROM @extschema@._inbox_delete_claim(type, key, instance.id) AS d;
-    END IF;
-    IF NOT is_deleted THEN
-        -- A skipped message is still stored.
-        IF @extschema@._inbox_is_own_claim(type, key, instance.id) AND NOT @extschema@._inbox_is_stored(type, key) THEN
-            PERFORM @extschema@._inbox_raise_processed_here(key);
-        END IF;
-        RETURN false;
-    END IF;
-
-    SELECT m.* INTO known
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance.id IS NULL);
-
-    IF instance.next_position IS NOT NULL THEN
-        place := coalesce(place, known.position);
-        IF place IS NOT NULL THEN
-            PERFORM @extschema@._inbox_check_position(instance.name, place);
-        END IF;
-        -- Without a position, nobody knows when its turn is, until it is sent again.
-        is_rejected := place IS NULL AND coalesce(known.rejected, true)
-            OR @extschema@._inbox_position_conflict(instance, type, key, place) IS NOT NULL;
-    ELSIF declared.ordering = 'arrival' THEN
-        place := coalesce(CASE WHEN known.sequence_instance_id = instance.id THEN known.position END, @extschema@._inbox_end_of_line(instance.id));
-        IF retry_after IS NOT NULL OR declared.on_failure = 'block' THEN
-            PERFORM @extschema@._inbox_reopen(instance);
-            instance := @extschema@._inbox_lock_instance(instance.id);
-        END IF;
-    ELSE
-        place := NULL;
-    END IF;
-
-    PERFORM @extschema@._inbox_store_failure(
-        type, key, instance.id, place, is_rejected, failures, error,
-        CASE WHEN NOT is_rejected THEN now + retry_after END, new_payload, new_message_key, new_headers);
-    IF instance.id IS NULL THEN
-        PERFORM @extschema@._inbox_count('consumer', type, 'failed');
-    ELSE
-        PERFORM @extschema@._inbox_release_successors(instance);
-        IF declared.ordering = 'arrival' AND known.sequence_instance_id <> instance.id THEN     -- it has failed in another context
-            PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_lock_instance(known.sequence_instance_id));
-        END IF;
-        PERFORM @extschema@._inbox_count('sequence', type, 'failed');
-    END IF;
-    RETURN true;
-END $$;
-
--- A message that is received by arrival has no instance before one of its context fails. Without a context, its successors would
--- not wait for it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_context(type text) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    sequence text;
-BEGIN
-    SELECT s.name INTO sequence
-    FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-    WHERE t.message_type = type AND s.ordering = 'arrival';
-    IF FOUND THEN
-        RAISE null_value_not_allowed USING
-            MESSAGE = format('sequence_instance_id must not be null for message type "%s"', @extschema@._inbox_shorten(type)),
-            DETAIL = format('Sequence "%s" keeps the order of each context.', @extschema@._inbox_shorten(sequence)),
-            HINT = format('Pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(sequence));
-    END IF;
-END $$;
+-- Recording failures, for callers who count the attempts themselves.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
@@ -3586,23 +4533,35 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
 DECLARE
+    declared @extschema@.sequence_type;
     instance @extschema@.sequence_instance;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
-    IF sequence_instance_id IS NOT NULL THEN
-        IF EXISTS (
-            SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-            WHERE i.id = sequence_instance_id AND s.ordering = 'arrival')
-        THEN
-            PERFORM @extschema@._inbox_lock_contexts(message_type, idempotence_id, sequence_instance_id);
+    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id),
+        @extschema@._inbox_check_delay('retry_after', retry_after), @extschema@._inbox_check_content(payload, message_key, headers);
+    IF sequence_instance_id IS NULL THEN
+        PERFORM @extschema@._inbox_check_consumer(message_type), @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
+        -- A message from inbox_put() belongs to whoever has locked its record.
+        IF (@extschema@._inbox_find_message(message_type, idempotence_id, true)).state = 'READY' THEN
+            PERFORM FROM @extschema@.sequenced_message m
+            WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id AND m.sequence_instance_id IS NULL FOR UPDATE;
+            IF NOT FOUND THEN
+                RETURN false;
+            END IF;
         END IF;
-        instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     ELSE
-        PERFORM @extschema@._inbox_check_context(message_type);
+        PERFORM @extschema@._inbox_lock_declarations();
+        SELECT i.* INTO instance FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
+        declared := @extschema@._inbox_declaration(instance.name);
+        PERFORM @extschema@._inbox_check_type(declared.name, message_type);
+        IF @extschema@._inbox_has_line(declared) THEN
+            PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, instance.name, instance.context_id);
+        END IF;
+        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;
     RETURN @extschema@._inbox_fail(
-        message_type, idempotence_id, instance, position, error, retry_after, payload, message_key, headers);
+        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers), error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
@@ -3611,63 +4570,769 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(message_id bigint, err
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    instance @extschema@.sequence_instance;
-    message  @extschema@.sequenced_message;
+    opened  record := @extschema@._inbox_open_message(message_id);
+    message @extschema@.sequenced_message := opened.message;
 BEGIN
-    instance := @extschema@._inbox_lock_instance_of(message_id);
-    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id;
-    IF NOT FOUND AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ',')) THEN
+    PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ',')) THEN
         PERFORM @extschema@._inbox_raise_processed_here(message_id::text);
     END IF;
     -- Another transaction may have claimed a failed message since.
-    RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(message) AND @extschema@._inbox_fail(
-        message.message_type, message.idempotence_id, instance, message.position, error, retry_after, NULL, NULL, NULL);
+    RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
+        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';
+-- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
+--
+-- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor, and so does a
+-- rollback. It therefore never outlives its transaction, and it writes nothing.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_not_done() RETURNS integer
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE invalid_transaction_termination USING
+        MESSAGE = 'cannot commit after inbox_take() without inbox_done()',
+        DETAIL = 'The message would count as processed before its handler has finished.',
+        HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Turn autocommit off, and do not commit in the handler.';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
+END $$;
+
+-- Returns its argument.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM set_config('inbox.take_was_called', 'on', true);
+    IF is_taken AND NOT @extschema@._inbox_is_guarded() THEN
+        EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD FOR SELECT @extschema@._inbox_raise_not_done()';
+    END IF;
+    RETURN is_taken;
+END $$;
+
+-- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    guard refcursor := 'inbox_commit_guard';
+BEGIN
+    IF @extschema@._inbox_is_guarded() THEN
+        CLOSE guard;
+    ELSIF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
+        RAISE invalid_transaction_termination USING
+            MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+            DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+            HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Do not commit or roll back in the handler.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_done IS 'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
+-- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its key, look for
+-- a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
+
+-- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by a producer.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
+LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
+LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
+    encoded bytea := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
+BEGIN
+    IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
+            'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.');
+    ELSIF bytes <> encoded THEN
+        PERFORM @extschema@._inbox_raise_invalid('payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
+    END IF;
+    RETURN coalesce(bytes, encoded);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_lock_declarations();
+    RETURN @extschema@._inbox_declaration(consumer);
+END $$;
+
+-- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
+    declared @extschema@.sequence_type, consumer text, key text, context text, payload bytea, type text, place bigint,
+    message_key bytea, headers jsonb)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message := @extschema@._inbox_new_message(
+        @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
+        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, payload, message_key, headers);
+BEGIN
+    message.label := type;
+    message.is_tombstone := payload IS NULL;
+    RETURN message;
+END $$;
+
+-- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has with or without a
+-- context, or had under an earlier declaration.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(declared @extschema@.sequence_type, consumer text, context text, type text) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    own        text := CASE WHEN context IS NULL THEN consumer ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type)) END;
+    former     record;
+    others     text[];
+BEGIN
+    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = type AND type <> consumer) AS had_type INTO former
+    FROM @extschema@.sequence_former_type f
+    WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
+    IF is_untyped OR former.was_untyped THEN
+        others := ARRAY[consumer, @extschema@._inbox_stream_name(consumer)];
+    END IF;
+    IF former.had_type AND @extschema@._inbox_sequence_of(type) IS NULL THEN
+        others := others || @extschema@._inbox_stream_name(type);
+    END IF;
+    RETURN own || array_remove(others, own);
+END $$;
+
+-- Returns the stored message that decides about a delivery. One that inbox_fail() stored without a payload does not: it needs the resend.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_names text[], key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    name   text;
+    stored bigint;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        SELECT m.id INTO stored
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
+          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
+          AND consumer = coalesce((SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
+          AND NOT (name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0 AND m.payload IS NULL AND NOT m.is_tombstone);
+        EXIT WHEN FOUND;
+    END LOOP;
+    RETURN stored;
+END $$;
+
+-- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
+BEGIN
+    IF coalesce(message.idempotence_id, '') = '' THEN
+        identity := identity || jsonb_build_array(
+            encode(sha256(message.payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
+    END IF;
+    RETURN 'invalid:' || encode(sha256(convert_to(identity::text, getdatabaseencoding())), 'hex');
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
+
+-- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    other text;
+BEGIN
+    SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id AND m.sequence_instance_id IS NOT NULL;
+    IF other <> declared.name THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
+            'A message type belongs to one sequence at most.', 'Give each sequence its own type names, or declare streams without types.');
+    ELSIF NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
+        RETURN false;
+    ELSIF message.position >= 1 THEN
+        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
+-- unless the caller "keeps_invalid" ones: then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, keeps_invalid boolean,
+    OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_declared boolean;
+    substitute  text;
+BEGIN
+    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label);
+    stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
+    IF stored IS NULL AND @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN     -- an operator has retried it
+        claim_names := claim_names[1] || array_remove(ARRAY[consumer], claim_names[1]);
+        stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
+    END IF;
+    is_new := stored IS NULL;
+    IF NOT is_new THEN
+        RETURN;
+    ELSIF context IS NOT NULL AND declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+    END IF;
+    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
+
+    BEGIN
+        has_key := false;
+        IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE OR NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
+            PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id), @extschema@._inbox_check_text('context', context, 1024);
+        END IF;
+        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message);
+        has_key := true;
+        IF is_new AND NOT is_declared THEN
+            PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
+        ELSIF is_new AND context IS NOT NULL THEN
+            message.position := @extschema@._inbox_given_position(declared, message.position);
+        END IF;
+        IF is_new AND keeps_invalid THEN
+            PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
+        END IF;
+    EXCEPTION
+        WHEN data_exception OR undefined_object THEN
+            substitute := @extschema@._inbox_substitute_id(context, message);
+            stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
+            is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
+            IF is_new AND NOT keeps_invalid THEN
+                RAISE;
+            END IF;
+            problem := SQLERRM;
+    END;
+END $$;
+
+-- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if another
+-- transaction has stored it while the caller waited. "home" is NULL for a message without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(home @extschema@.sequence_type, consumer text, claim_names text[], key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_claimed_as(claim_names[2:], key) OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Claims a new message without deciding on its order. Returns false for a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_insert_claim(home, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored') AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key);
+END $$;
+
+-- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process, "intent" says what
+-- happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to the caller.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, claim_names text[], intent text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    verdict  record;
+BEGIN
+    IF intent <> 'take' THEN
+        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context)));
+    END IF;
+    verdict := @extschema@._inbox_admit(declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
+    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id) THEN
+        IF verdict.decision = 'duplicate' THEN
+            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);     -- raises an error if it is none
+        END IF;
+        PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty
+        RETURN 'duplicate';
+    ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
+        PERFORM @extschema@._inbox_accept(
+            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
+    END IF;
+    RETURN verdict.decision;
+END $$;
+
+-- Claims a stored message if it is of this context, due, and first in line. Also returns what _inbox_open_message() returns.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
+    stored bigint, context text,
+    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+LANGUAGE plpgsql AS $$
+DECLARE
+    opened record := @extschema@._inbox_open_message(stored);
+BEGIN
+    declared := opened.declared;
+    instance := opened.instance;
+    message := opened.message;
+    is_claimed := false;
+    IF (message.next_attempt_at <= clock_timestamp()) IS NOT TRUE
+        OR coalesce(instance.context_id, message.invalid ->> 'context') IS DISTINCT FROM context
+    THEN
+        RETURN;
+    ELSIF instance.id IS NOT NULL THEN
+        instance := @extschema@._inbox_catch_up(declared, instance);
+        is_claimed := stored IN (SELECT f.id FROM @extschema@._inbox_first_ready(instance.id) AS f (id));
+        IF message.leased_alone AND NOT is_claimed THEN     -- its handler will not run, so the expiry of this lease says nothing about it
+            PERFORM @extschema@._inbox_clear_leases(instance.id);
+        END IF;
+    ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
+        -- It may have failed again while this waited for the claim.
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        is_claimed := (message.next_attempt_at <= clock_timestamp()) IS TRUE;
+        IF NOT is_claimed THEN
+            PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
+        END IF;
+    END IF;
+END $$;
+-- The consumer protocol: inbox_take(), inbox_put() and inbox_record_failure(). poll.sql redelivers what they store.
+
+-- Counts decisions as inbox_claim() and inbox_receive() do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(is_plain boolean, type text, decision text, messages bigint DEFAULT 1) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, type,
+        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    turn     record;
+    decision text := 'duplicate';
+BEGIN
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed THEN
+            RETURN (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL;
+        END IF;
+    ELSIF screened.is_new AND context IS NULL THEN
+        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, message.idempotence_id) THEN
+            PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+            decision := 'process';
+        END IF;
+    ELSIF screened.is_new THEN
+        decision := @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'take');
+    END IF;
+    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN decision = 'process';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+BEGIN
+    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(declared, consumer, context, @extschema@._inbox_delivery(
+        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers)));
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored for later';
+
+-- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the next transaction that
+-- has the lock gives it its place. Only the resend of a failed message waits, because it already has a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    busy     bigint;
+    decision text := 'duplicate';
+BEGIN
+    IF screened.is_new AND context IS NOT NULL AND NOT @extschema@._inbox_is_stored(message.message_type, message.idempotence_id) THEN
+        busy := @extschema@._inbox_busy_instance(consumer, context);
+    END IF;
+    IF screened.is_new AND (context IS NULL OR busy IS NOT NULL) THEN
+        IF @extschema@._inbox_claim_delivery(CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id) THEN
+            message.sequence_instance_id := busy;
+            message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
+            PERFORM @extschema@._inbox_store_message(message);
+            decision := 'buffered';
+        END IF;
+    ELSIF screened.is_new THEN
+        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'put'), 'process', 'buffered');
+    END IF;
+    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN decision <> 'duplicate';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+BEGIN
+    RETURN @extschema@._inbox_put(declared, consumer, context, @extschema@._inbox_delivery(
+        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers));
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'stores a message for workers that call inbox_poll(); false: it is a duplicate';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_count('max_attempts', max_attempts), @extschema@._inbox_check_text('backoff', backoff::text, 1000), @extschema@._inbox_check_delay('backoff', backoff);
+END $$;
+
+-- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter keeps messages that
+-- have failed together from being retried together.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval) RETURNS interval
+LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
+    make_interval(secs => (1 - random() / 2) * greatest(
+        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40), 3600)))
+END;
+
+-- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
+    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    error text, max_attempts integer, backoff interval, is_conflict boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    known @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, instance.id IS NULL);
+    delay interval := CASE
+        WHEN is_conflict THEN least(backoff, '100 ms') * random()
+        ELSE @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
+    END;
+BEGIN
+    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(home, instance, message, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
+    RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
+END $$;
+
+-- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes a plain message,
+-- which holds nothing back, if need be with a substitute id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    claim_names text[], has_key boolean, problem text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    home     @extschema@.sequence_type;
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
+    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(message.payload), 0)::bigint
+        + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456, 'bytes');
+    message.invalid := jsonb_build_object('consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
+    IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id) AND NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
+        message.message_type := consumer;
+        claim_names := consumer || array_remove(claim_names, consumer);
+    ELSIF NOT has_key THEN
+        message.idempotence_id := @extschema@._inbox_substitute_id(context, message);
+        message.message_type := consumer;
+        claim_names := ARRAY[consumer];
+    ELSIF context IS NOT NULL THEN
+        home := declared;
+        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
+        message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
+    END IF;
+    IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
+        RETURN @extschema@._inbox_fail_claimed(home, instance, message, problem, 1, '0', false);
+    END IF;
+    RETURN 'ignored';
+END $$;
+
+-- It takes the steps of inbox_take(), so only a message that could run now can fail. One that has to wait is stored.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, true);
+    is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
+    turn        record;
+    stored      @extschema@.sequenced_message;
+BEGIN
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed THEN
+            stored := @extschema@._inbox_without_content(turn.message);
+            IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
+                stored.payload := message.payload;
+                stored.is_tombstone := message.is_tombstone;
+            END IF;
+            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, error, max_attempts, backoff, is_conflict);
+        END IF;
+    ELSIF screened.is_new AND screened.problem IS NOT NULL THEN
+        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, screened.claim_names, screened.has_key, screened.problem);
+    ELSIF screened.is_new AND context IS NULL THEN
+        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
+            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, error, max_attempts, backoff, is_conflict);
+        END IF;
+    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'fail') = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, error, max_attempts, backoff, is_conflict);
+    END IF;
+    RETURN 'ignored';
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'stores a message whose transaction has failed: retry, dead_letter, or ignored if it is processed or could not run now';
+-- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone decides who runs a
+-- message. The "head" of a context is its first READY message, and a context is leased as long as its head is.
+
+-- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has seen.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
+    consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],
+    OUT messages bigint[], OUT instances bigint[], OUT undecided bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    border timestamptz := now - @extschema@._inbox_backdating() / 2;
+BEGIN
+    IF contexts IS NOT NULL THEN
+        SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
+        INTO messages, instances, undecided
+        FROM (
+            SELECT m.id, i.id AS instance, m.state
+            FROM unnest(contexts) AS c (context)
+            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
+            CROSS JOIN LATERAL (
+                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY') AND (o.next_attempt_at <= now) IS TRUE
+                LIMIT 1) AS m
+            WHERE i.id <> ALL (seen_instances)
+            ORDER BY m.due LIMIT at_most) AS d;
+        RETURN;
+    END IF;
+
+    -- The index has two sorted ranges for each type: the backdated messages, and the retries.
+    SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
+    INTO messages, instances, undecided
+    FROM (
+        SELECT m.id, m.instance, m.state
+        FROM unnest(types) AS t (name)
+        CROSS JOIN (VALUES ('-infinity', border), (border, now)) AS r (after, until)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
+            FROM @extschema@.sequenced_message o
+            WHERE o.message_type = t.name AND o.next_attempt_at > r.after AND o.next_attempt_at <= r.until
+              AND CASE
+                  WHEN o.leased_until > now THEN false
+                  WHEN o.sequence_instance_id IS NULL THEN t.name = consumer AND o.id <> ALL (seen_messages)
+                  ELSE o.sequence_instance_id <> ALL (seen_instances)
+                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) = consumer
+              END
+            ORDER BY o.next_attempt_at LIMIT at_most) AS m
+        ORDER BY m.due, m.id LIMIT at_most) AS d;
+END $$;
+
+-- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has locked, and so never
+-- finds a message whose handler is running.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now            timestamptz;
+    types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
+    seen_messages  bigint[] := '{}';
+    seen_instances bigint[] := '{}';
+    heads          bigint[] := '{}';
+    wanted         integer := at_most;
+    due            record;
+    locked         bigint[];
+    instance       bigint;
+    candidates     bigint[];
+BEGIN
+    WHILE wanted > 0 LOOP
+        due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
+        EXIT WHEN due.messages IS NULL;
+        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances) FOR NO KEY UPDATE SKIP LOCKED);
+        FOR instance IN SELECT unnest(due.undecided) INTERSECT SELECT unnest(locked) LOOP
+            PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
+        END LOOP;
+        candidates := ARRAY(
+            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT f.id FROM @extschema@._inbox_first_ready(d.instance) AS f (id)) END
+            FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
+            WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
+        now := clock_timestamp();
+        heads := heads || ARRAY(
+            SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
+            ORDER BY array_position(candidates, m.id)
+            FOR UPDATE SKIP LOCKED);
+        EXIT WHEN cardinality(due.messages) < wanted;
+        wanted := at_most - cardinality(heads);
+        seen_messages := seen_messages || due.messages;
+        seen_instances := seen_instances || array_remove(due.instances, NULL);
+    END LOOP;
+    RETURN heads;
+END $$;
+
+-- Counts an attempt against a locked message that was delivered alone, and whose lease has expired nevertheless.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_blame(declared @extschema@.sequence_type, message @extschema@.sequenced_message, max_attempts integer, backoff interval)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_fail_claimed(
+        CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(message.sequence_instance_id),
+        @extschema@._inbox_without_content(message), 'the lease expired: the consumer crashed while it handled the message, or never took it',
+        max_attempts, backoff, false);
+END $$;
+
+-- Returns each head, followed by up to this many messages that can run after it: the other READY ones of its context, or else the waiting
+-- ones at the next positions.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(heads bigint[], at_most integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT unnest(h.id || coalesce(
+            nullif(ARRAY(
+                SELECT o.id FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
+                ORDER BY o.position, o.created_at LIMIT at_most), '{}'),
+            ARRAY(
+                SELECT w.id FROM (
+                    SELECT o.id, o.position - row_number() OVER (ORDER BY o.position) AS after FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
+                    ORDER BY o.position LIMIT at_most) AS w
+                WHERE w.after = m.position AND m.is_in_turn)))
+        FROM unnest(heads) AS h (id)
+        CROSS JOIN LATERAL (
+            SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
+                SELECT coalesce(i.next_position = o.position, NOT EXISTS (
+                    SELECT FROM @extschema@.sequenced_message f WHERE f.sequence_instance_id = i.id AND f.state = 'FAILED'))
+                FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS is_in_turn
+            FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m);
+END $$;
+
+-- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+BEGIN
+    RETURN convert_from(bytes, 'UTF8');
+EXCEPTION
+    WHEN data_exception THEN
+        RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(
+    consumer text, max_messages integer DEFAULT 100, lease interval DEFAULT '30 seconds',
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
+    contexts text[] DEFAULT NULL, max_per_context integer DEFAULT NULL)
+RETURNS TABLE (
+    id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb, payload_text text,
+    attempts integer, alone boolean, message_id bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
+    positioned boolean := @extschema@._inbox_has_positions(declared);
+    chosen     bigint[];
+    expired    @extschema@.sequenced_message;
+    suspect    bigint;
+    successors integer;
+    until      timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
+        @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
+        @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    chosen := @extschema@._inbox_lock_heads(declared, consumer, contexts, max_messages);
+
+    -- Any message of a batch may have crashed its consumer. Only if that happens again when it is delivered alone, it is to blame.
+    FOR expired IN
+        SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (chosen) AND num_nonnulls(m.leased_until) = 1     -- not through its index
+        ORDER BY array_position(chosen, m.id)
+    LOOP
+        IF expired.leased_alone THEN
+            PERFORM @extschema@._inbox_blame(declared, expired, max_attempts, backoff);
+            chosen := array_remove(chosen, expired.id);
+        ELSE
+            suspect := coalesce(suspect, expired.id);
+        END IF;
+    END LOOP;
+    successors := least(max_messages / greatest(cardinality(chosen), 1), max_per_context) - 1;
+    IF suspect IS NOT NULL THEN
+        chosen := ARRAY[suspect];
+    ELSIF chosen = '{}' THEN
+        RETURN;
+    ELSIF successors > 0 AND declared.name IS NOT NULL THEN
+        chosen := @extschema@._inbox_with_successors(chosen, successors);
+    END IF;
+
+    until := clock_timestamp() + lease;
+    UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = suspect IS NOT NULL WHERE m.id = ANY (chosen);
+    RETURN QUERY
+        SELECT m.idempotence_id,
+            coalesce((SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), m.invalid ->> 'context'),
+            m.payload, coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
+            coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
+            m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
+        FROM @extschema@.sequenced_message m WHERE m.id = ANY (chosen)
+        ORDER BY array_position(chosen, m.id);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_poll IS
+    'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
 -- Functions for operators. They return false if the message or instance is no longer in a state that allows the change.
+
+-- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the start.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false WHERE m.id = message.id;
+    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
+END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    instance @extschema@.sequence_instance;
-    message  @extschema@.sequenced_message;
+    now        timestamptz := clock_timestamp();
+    opened     record := @extschema@._inbox_open_message(message_id);
+    message    @extschema@.sequenced_message := opened.message;
+    is_retried boolean;
 BEGIN
-    instance := @extschema@._inbox_lock_instance_of(message_id);
-    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id AND m.state = 'FAILED';
-    IF NOT FOUND THEN
+    IF message.state IS DISTINCT FROM 'FAILED' THEN
         RETURN false;
-    ELSIF instance.id IS NOT NULL THEN
-        RETURN coalesce(@extschema@._inbox_requeue(instance, message), false);
+    ELSIF message.sequence_instance_id IS NOT NULL THEN
+        is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS NOT DISTINCT FROM 'requeued';
+    ELSE
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND m.state = 'FAILED';
+        is_retried := FOUND;
     END IF;
-
-    UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
-    WHERE m.id = message_id AND m.state = 'FAILED';
-    RETURN FOUND;
+    IF is_retried THEN
+        PERFORM @extschema@._inbox_start_over(message);
+    END IF;
+    RETURN is_retried;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_retry IS
     'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due at once';
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_force(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state NOT IN ('WAITING', 'FAILED') OR NOT @extschema@._inbox_claim_stored(declared, message) THEN
+        RETURN false;
+    ELSIF message.rejected AND NOT @extschema@._inbox_place_is_free(declared, instance, message) THEN
+        UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message.id;
+    END IF;
+    PERFORM @extschema@._inbox_start_over(message);
+    RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    instance @extschema@.sequence_instance;
-    message  @extschema@.sequenced_message;
+    opened record := @extschema@._inbox_open_message(message_id);
 BEGIN
-    instance := @extschema@._inbox_lock_instance_of(message_id);
-    IF instance.id IS NULL THEN
+    IF (opened.message).sequence_instance_id IS NULL THEN
         RETURN @extschema@.inbox_retry(message_id);
     END IF;
-
-    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id AND m.state IN ('WAITING', 'FAILED');
-    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(message) THEN
-        RETURN false;
-    END IF;
-    -- A rejected message has no place in the order.
-    UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message_id AND m.rejected;
-    PERFORM @extschema@._inbox_mark_ready(instance.id, ARRAY[message_id]);
-    RETURN true;
+    RETURN @extschema@._inbox_force(opened.declared, opened.instance, opened.message);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_force IS
     'changes a WAITING or FAILED message to READY, even if a predecessor is missing';
@@ -3675,24 +5340,23 @@ COMMENT ON FUNCTION @extschema@.inbox_force IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    instance @extschema@.sequence_instance;
-    message  @extschema@.sequenced_message;
+    now     timestamptz := clock_timestamp();
+    opened  record := @extschema@._inbox_open_message(message_id);
+    message @extschema@.sequenced_message := opened.message;
 BEGIN
-    instance := @extschema@._inbox_lock_instance_of(message_id);
-    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = message_id;
-    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(message) THEN
+    IF message.id IS NULL OR NOT @extschema@._inbox_claim_stored(opened.declared, message) THEN
         RETURN false;
     END IF;
 
-    PERFORM @extschema@._inbox_mark_processed(message.message_type, message.idempotence_id, instance.id);
+    -- A message that stays rejected does not finish its position.
+    message.rejected := message.rejected AND (
+        message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
+    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, true);
     UPDATE @extschema@.sequenced_message m SET
-        state = 'SKIPPED', next_attempt_at = NULL, state_changed_at = now,
-        payload = NULL, message_key = NULL, headers = NULL
+        state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
+        payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
     WHERE m.id = message_id;
-    IF instance.id IS NOT NULL THEN
-        PERFORM @extschema@._inbox_release_successors(instance);
-    END IF;
+    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id), @extschema@._inbox_release_successors(opened.declared, opened.instance);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip IS
@@ -3702,19 +5366,14 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigin
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
     next     bigint;
 BEGIN
-    IF instance.next_position IS NULL THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('sequence "%s" is not ordered by position', instance.name),
-            'Only positions can have gaps.', 'Use inbox_force() or inbox_skip() for single messages.');
-    END IF;
-    SELECT least(min(m.position), (SELECT min(place) FROM unnest(instance.processed_ahead) AS place WHERE place > 0)) INTO next
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
+    instance := @extschema@._inbox_settle(declared, instance);
+    next := @extschema@._inbox_end_of_gap(declared, instance);
     IF next > instance.next_position THEN
         instance.next_position := next;
-        PERFORM @extschema@._inbox_release_successors(instance);
+        PERFORM @extschema@._inbox_release_successors(declared, instance);
         RETURN true;
     END IF;
     RETURN false;
@@ -3726,73 +5385,46 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigi
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
-    message  bigint;
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
+    message  @extschema@.sequenced_message;
     forced   boolean := false;
 BEGIN
+    instance := @extschema@._inbox_settle(declared, instance);
     FOR message IN
-        SELECT m.id FROM @extschema@.sequenced_message m
+        SELECT m.* FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'FAILED') AND NOT m.rejected
         ORDER BY m.position, m.created_at
     LOOP
-        forced := @extschema@.inbox_force(message) OR forced;
+        forced := @extschema@._inbox_force(declared, instance, message) OR forced;
     END LOOP;
     RETURN forced;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_force_all IS
     'calls inbox_force() for all waiting and failed messages of an instance, except rejected ones';
 
--- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(instance bigint, new_state text, by_operator boolean, reason text)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    now     timestamptz := clock_timestamp();
-    expiry  timestamptz;
-    waiting record;
-BEGIN
-    DELETE FROM @extschema@.sequential_inbox_idempotence c
-    USING @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-      AND c.message_type = m.message_type AND c.idempotence_id = m.idempotence_id;
-    FOR waiting IN
-        SELECT m.message_type AS type, m.idempotence_id AS key
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-          AND @extschema@._inbox_ring_name('', instance) IS NOT NULL
-    LOOP
-        PERFORM @extschema@._inbox_delete_claim(waiting.type, waiting.key, instance);
-    END LOOP;
-
-    UPDATE @extschema@.sequenced_message m SET
-        state = 'FAILED', rejected = true, last_error = coalesce(m.last_error, reason),
-        next_attempt_at = NULL, state_changed_at = now
-    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
-
-    -- A line ends, too. A stream was to be kept for ever.
-    UPDATE @extschema@.sequenced_message m SET position = NULL
-    FROM @extschema@.sequence_instance i
-    WHERE m.sequence_instance_id = instance AND i.id = instance AND i.next_position IS NULL AND i.retain_until = 'infinity';
-    SELECT now + s.retention INTO expiry
-    FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name WHERE i.id = instance;
-    UPDATE @extschema@.sequence_instance i SET
-        state = new_state, closed_at = now, closed_by_operator = by_operator,
-        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
-    WHERE i.id = instance;
-END $$;
-
 CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
 BEGIN
-    IF instance.state = 'OPEN' THEN
-        PERFORM @extschema@._inbox_end_instance(instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
+    IF (@extschema@._inbox_settle(declared, instance)).state = 'OPEN' THEN
+        PERFORM @extschema@._inbox_end_instance(declared, instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
         RETURN true;
     END IF;
     RETURN false;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_close IS 'closes an open instance; its waiting messages become dead letters';
--- Declared sequences.
+-- Reads and checks the argument "messages" of a declaration.
+
+-- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is complete are options.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_flags() RETURNS TABLE (name text, ordering text, is_option boolean)
+LANGUAGE sql IMMUTABLE AS $$
+VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true), ('keepOrder', 'conditions', true)
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_strings(document jsonb) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN (SELECT count(*) FROM jsonb_path_query(document, 'strict $.**.type()') AS t WHERE t = '"string"');
 
 -- Raises an error about the argument "messages".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_bad_messages(detail text) RETURNS void
@@ -3844,21 +5476,19 @@ BEGIN
     END IF;
     SELECT field INTO unknown
     FROM jsonb_object_keys(message) AS field
-    WHERE field NOT IN ('type', 'releaseCondition', 'optional', 'final');
+    WHERE field NOT IN ('type', 'releaseCondition') AND field NOT IN (SELECT f.name FROM @extschema@._inbox_flags() AS f);
     IF FOUND THEN
         PERFORM @extschema@._inbox_raise_bad_messages(format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
     ELSIF jsonb_typeof(message -> 'type') IS DISTINCT FROM 'string'
-        OR coalesce(jsonb_typeof(message -> 'optional'), 'boolean') <> 'boolean'
-        OR coalesce(jsonb_typeof(message -> 'final'), 'boolean') <> 'boolean'
+        OR EXISTS (SELECT FROM @extschema@._inbox_flags() AS f WHERE jsonb_typeof(message -> f.name) <> 'boolean')
     THEN
         PERFORM @extschema@._inbox_raise_bad_messages(
-            format('"type" must be a string, "optional" and "final" a boolean: %s', @extschema@._inbox_shorten(message::text)));
+            format('"type" must be a string, and each option a boolean: %s', @extschema@._inbox_shorten(message::text)));
     END IF;
     PERFORM @extschema@._inbox_check_text('type', type, 512);
     IF condition IS NOT NULL THEN
         -- Each message that is received evaluates the conditions that name its type.
-        PERFORM @extschema@._inbox_check_limit('releaseCondition',
-            jsonb_array_length(jsonb_path_query_array(condition, '$.** ? (@.type() == "string")')), 1000, 'predecessors');
+        PERFORM @extschema@._inbox_check_limit('releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
         -- Each type once, in the order in which the condition names them.
         types := ARRAY(
             SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY AS p (type, place)
@@ -3954,7 +5584,7 @@ DECLARE
 BEGIN
     PERFORM @extschema@._inbox_check_limit('messages', jsonb_array_length(messages), 2000, 'message types');
     PERFORM @extschema@._inbox_check_limit('messages',
-        jsonb_array_length(jsonb_path_query_array(messages, '$[*].releaseCondition.** ? (@.type() == "string")')), 10000,
+        @extschema@._inbox_count_strings(jsonb_path_query_array(messages, '$[*].releaseCondition')), 10000,
         'predecessors in all release conditions');
     IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN     -- an object and an array for each condition
         PERFORM @extschema@._inbox_check_limit('messages', 101, 100, 'levels');
@@ -3964,6 +5594,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_order(types);
     RETURN types;
 END $$;
+-- Declaring and dropping sequences.
 
 -- A transaction with an older snapshot would overlook the newest instances and messages of a sequence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
@@ -3982,8 +5613,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(known @extschema@
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    removed    text[];
-    unfinished record;
+    had_no_types boolean := @extschema@._inbox_is_untyped(known);
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared);
+    removed      text[];
+    unfinished   record;
 BEGIN
     IF known.ordering <> declared.ordering
         AND EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name)
@@ -3994,22 +5627,11 @@ BEGIN
             HINT = 'Declare a sequence with another name.';
     END IF;
 
-    -- Other orderings do not look into the ring, and would process its messages again.
-    IF known.ordering = 'arrival' AND declared.ordering <> 'arrival' AND EXISTS (
-        SELECT FROM @extschema@.sequence_message_type t JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
-        WHERE t.sequence_name = declared.name
-        UNION ALL
-        SELECT FROM @extschema@.inbox_claim_run)     -- a packed claim does not tell its type
-    THEN
-        RAISE object_in_use USING
-            MESSAGE = format('the ordering of sequence "%s" cannot change while the inbox remembers its messages',
-                @extschema@._inbox_shorten(declared.name)),
-            HINT = 'Declare a sequence with another name and other message types.';
-    END IF;
-
     removed := ARRAY(
         SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name
+        UNION SELECT known.name WHERE had_no_types
         EXCEPT SELECT element ->> 'type' FROM jsonb_array_elements(declared.messages) AS element
+        EXCEPT SELECT declared.name WHERE has_no_types
         ORDER BY 1);
     SELECT m.id, m.message_type AS type INTO unfinished
     FROM unnest(removed) AS type
@@ -4032,19 +5654,12 @@ BEGIN
     END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
-    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]', ordering text DEFAULT 'conditions',
-    on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_declaration(
+    sequence_name text, retention interval, messages jsonb, ordering text, on_failure text, expiry_grace interval)
 RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
+LANGUAGE plpgsql AS $$
 DECLARE
-    known    @extschema@.sequence_type;
-    declared @extschema@.sequence_type;
-    types    @extschema@.sequence_message_type[];
-    type     @extschema@.sequence_message_type;
-    unused   text;
-    instance @extschema@.sequence_instance;
+    unused text;
 BEGIN
     PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
     PERFORM @extschema@._inbox_check_text(argument, given, 1000)
@@ -4074,46 +5689,55 @@ BEGIN
         PERFORM @extschema@._inbox_raise_bad_messages(format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
     END IF;
 
-    IF ordering = 'arrival' AND messages = '[]' THEN
-        messages := jsonb_build_array(jsonb_build_object('type', sequence_name));
-    END IF;
-    unused := array_to_string(ARRAY[
-        CASE WHEN ordering <> 'position' AND messages @> '[{"final": true}]' THEN 'final' END,
-        CASE WHEN ordering <> 'conditions' AND messages @> '[{"optional": true}]' THEN 'optional' END,
-        CASE WHEN ordering <> 'conditions' AND jsonb_path_exists(messages, '$[*].releaseCondition ? (@ != null)') THEN 'releaseCondition' END], ', ');
+    unused := concat_ws(', ',
+        (SELECT string_agg(f.name, ', ') FROM @extschema@._inbox_flags() AS f (name, used_by)
+         WHERE f.used_by <> ordering AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
+        (SELECT 'releaseCondition' FROM jsonb_array_elements(messages) AS element
+         WHERE ordering <> 'conditions' AND element -> 'releaseCondition' <> 'null' LIMIT 1));
     IF unused <> '' THEN
         RAISE WARNING USING
-            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
-                @extschema@._inbox_shorten(sequence_name), unused),
+            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s', @extschema@._inbox_shorten(sequence_name), unused),
             HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
     END IF;
+END $$;
 
-    -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
-    declared := ROW(
-        sequence_name, retention, ordering, on_failure, recording_until, expiry_grace, clock_timestamp(), messages,
-        ARRAY(
-            SELECT element ->> 'type' FROM jsonb_array_elements(messages) AS element
-            WHERE ordering = 'position' AND element @> '{"final": true}'
-               OR ordering = 'conditions' AND NOT element @> '{"optional": true}'));
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;     -- 40001 if changed after the snapshot
-    END IF;
-    SELECT s.* INTO known FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
-    known.declared_at := declared.declared_at;
-    IF known = declared THEN
-        RETURN;
-    ELSIF known.name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_require_read_committed();
-    END IF;
-    types := @extschema@._inbox_read_types(sequence_name, messages);
+-- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known" is NULL for a new
+-- sequence, which may have been a plain consumer so far.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    had_no_types boolean := CASE WHEN known.name IS NULL THEN @extschema@._inbox_has_claims(sequence, false) ELSE @extschema@._inbox_is_untyped(known) END;
+    used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
+    type         text;
+BEGIN
+    FOR type IN
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
+        UNION SELECT sequence WHERE had_no_types
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m
+            WHERE m.invalid ->> 'consumer' = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
+    LOOP
+        INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
+        VALUES (sequence, type, had_no_types AND type = sequence, used_ring)
+        ON CONFLICT (sequence_name, message_type) DO UPDATE
+        SET for_all_types = f.for_all_types OR EXCLUDED.for_all_types, was_stream = f.was_stream OR EXCLUDED.was_stream;
+    END LOOP;
+END $$;
 
-    -- All checks that can take long come before this lock. inbox_receive() and inbox_next() write to this table before they
-    -- read the declaration. This lock waits for the
-    -- transactions that use the old declaration, and makes new ones wait until they can see the new one.
-    LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
-    SELECT s.* INTO known FROM @extschema@.sequence_type s WHERE s.name = sequence_name;     -- may have changed since
+-- Whether the ring may have claims of one of these types. Older versions have not noted their former types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_stream(types @extschema@.sequence_message_type[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    former text[] := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
+BEGIN
+    RETURN EXISTS (SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(@extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
+END $$;
 
-    PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    type @extschema@.sequence_message_type;
+BEGIN
     INSERT INTO @extschema@.sequence_type VALUES (declared.*)
     ON CONFLICT ON CONSTRAINT sequence_type_pkey DO UPDATE SET
         retention = EXCLUDED.retention,
@@ -4123,13 +5747,15 @@ BEGIN
         expiry_grace = EXCLUDED.expiry_grace,
         declared_at = EXCLUDED.declared_at,
         messages = EXCLUDED.messages,
-        required_types = EXCLUDED.required_types;
-    IF known.retention <> retention THEN     -- also holds for the existing instances
+        required_types = EXCLUDED.required_types,
+        options = EXCLUDED.options,
+        was_stream = EXCLUDED.was_stream;
+    IF known.retention <> declared.retention THEN     -- also holds for the existing instances
         UPDATE @extschema@.sequence_instance i
-        SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + retention) AT TIME ZONE 'UTC'
-        WHERE i.name = sequence_name AND i.retain_until < 'infinity';
+        SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + declared.retention) AT TIME ZONE 'UTC'
+        WHERE i.name = declared.name AND i.retain_until < 'infinity';
     END IF;
-    DELETE FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence_name;
+    DELETE FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name;
     SELECT o.* INTO type
     FROM unnest(types) AS t JOIN @extschema@.sequence_message_type o ON o.message_type = t.message_type LIMIT 1;
     IF FOUND THEN
@@ -4142,6 +5768,51 @@ BEGIN
         INSERT INTO @extschema@.sequence_message_type VALUES (type.*)
         ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared the type after the snapshot
     END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
+    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]', ordering text DEFAULT 'conditions',
+    on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    known    @extschema@.sequence_type;
+    declared @extschema@.sequence_type;
+    types    @extschema@.sequence_message_type[];
+    instance @extschema@.sequence_instance;
+BEGIN
+    PERFORM @extschema@._inbox_check_declaration(sequence_name, retention, messages, ordering, on_failure, expiry_grace);
+    IF ordering = 'arrival' AND messages = '[]' THEN
+        messages := jsonb_build_array(jsonb_build_object('type', sequence_name));
+    END IF;
+    known := @extschema@._inbox_declaration(sequence_name);
+    declared := ROW(
+        sequence_name, retention, ordering, on_failure, recording_until, expiry_grace, known.declared_at, messages,
+        ARRAY(
+            SELECT element ->> 'type' FROM jsonb_array_elements(messages) AS element
+            WHERE ordering = 'position' AND element @> '{"final": true}'
+               OR ordering = 'conditions' AND NOT element @> '{"optional": true}'),
+        ARRAY(
+            SELECT f.name FROM @extschema@._inbox_flags() AS f
+            WHERE f.is_option AND f.ordering = ordering AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
+        known.was_stream);
+    -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
+    IF known = declared THEN
+        RETURN;
+    ELSIF known.name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_require_read_committed();
+    END IF;
+    types := @extschema@._inbox_read_types(sequence_name, messages);
+
+    -- All checks that can take long come before this lock. It waits for the transactions that use the old declaration, and makes new
+    -- ones wait until they can see the new one: see _inbox_lock_declarations().
+    LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
+    known := @extschema@._inbox_declaration(sequence_name);     -- may have changed since
+    PERFORM @extschema@._inbox_refuse_to_strand(known, declared), @extschema@._inbox_remember_types(sequence_name, known);
+    declared.declared_at := clock_timestamp();
+    declared.was_stream := ordering = 'conditions' AND @extschema@._inbox_was_stream(types);
+    PERFORM @extschema@._inbox_write_declaration(known, declared, types);
 
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i
@@ -4149,11 +5820,7 @@ BEGIN
             SELECT FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
             OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
     LOOP
-        IF ordering = 'arrival' AND @extschema@._inbox_first_in_line(instance.id) IS NOT NULL THEN     -- dead letters hold back again
-            PERFORM @extschema@._inbox_reopen(instance);
-            instance := @extschema@._inbox_lock_instance(instance.id);
-        END IF;
-        PERFORM @extschema@._inbox_release_successors(instance);
+        PERFORM @extschema@._inbox_reconsider(declared, instance);
     END LOOP;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
@@ -4172,56 +5839,14 @@ BEGIN
             HINT = 'Wait until housekeeping has removed them, or delete them from sequence_instance.';
     END IF;
 
+    PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name));
     DELETE FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
     IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_drop_sequence IS 'drops the declaration of a sequence that has no instances';
-DROP FUNCTION IF EXISTS @extschema@._inbox_declare_type(text, jsonb), @extschema@._inbox_check_order(text);
 -- Housekeeping: ends and deletes sequence instances, deletes dead letters, and rotates and packs the ring.
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
-    batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    now      timestamptz := clock_timestamp();
-    instance @extschema@.sequence_instance;
-    ended    bigint[];
-    kept     bigint;
-BEGIN
-    closed := 0;
-    expired := 0;
-    -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
-    LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
-    kept := @extschema@._inbox_keep_streams(batch_size);
-    -- An uncommitted claim locks its instance, so this skips the instance.
-    FOR instance IN
-        SELECT i.*
-        FROM @extschema@.sequence_type s
-        JOIN @extschema@.sequence_instance i ON i.name = s.name
-        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
-          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
-        LIMIT batch_size
-        FOR UPDATE OF i SKIP LOCKED
-    LOOP
-        IF @extschema@._inbox_is_complete(instance) THEN
-            PERFORM @extschema@._inbox_end_instance(instance.id, 'CLOSED', false, NULL);
-            closed := closed + 1;
-        ELSE
-            PERFORM @extschema@._inbox_end_instance(instance.id, 'EXPIRED', false, 'the sequence instance expired');
-            expired := expired + 1;
-        END IF;
-    END LOOP;
-
-    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
-    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
-    ended := @extschema@._inbox_removable_instances(ended, batch_size);     -- a message may have arrived before the lock
-    DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
-    GET DIAGNOSTICS removed = ROW_COUNT;
-
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size)) >= batch_size;
-END $$;
 
 -- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims into a table that
 -- it takes for sealed.
@@ -4367,6 +5992,19 @@ RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence_id, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
     'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id text,
+    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+    FROM @extschema@._inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
@@ -4627,37 +6265,7 @@ COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
 COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
     'when inbox_housekeeping() last ran, whoever called it; NULL: never';
 COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring have timed out';
--- Views, inbox_lookup() and inbox_check().
-
-CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
-SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
-    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
-FROM @extschema@.sequential_inbox_idempotence c
-UNION ALL
-SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
-FROM @extschema@._inbox_plain_claim c
-WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
-    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
-UNION ALL
--- Streams have their claims in the ring, too. Those whose message is not stored are processed.
-SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
-    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
-FROM @extschema@.sequence_message_type t
-JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
-LEFT JOIN @extschema@.sequenced_message m
-    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
-WHERE c.place = 3 OR NOT EXISTS (
-    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id);
-COMMENT ON VIEW @extschema@.inbox_claims IS
-    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
-COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
-COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
-COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
-COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
-COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+-- Views of stored messages and instances, and inbox_lookup().
 
 CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
 SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts, m.last_error,
@@ -4667,52 +6275,43 @@ FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
 COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.message_type IS 'the message type, or the plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.position IS 'its place in the instance';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.state IS 'always FAILED';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.attempts IS 'failures so far';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.last_error IS 'the newest failure, or why the message was rejected';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.next_attempt_at IS 'always NULL';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.created_at IS 'when the message was stored';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.state_changed_at IS 'when it last failed';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.rejected IS 'its sequence does not accept it';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_name IS 'the sequence; NULL for a plain consumer''s message';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.context_id IS 'the context of the sequence instance';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.payload_size IS 'size of the payload in bytes; NULL: none is stored';
-
--- Returns the message types that waiting messages of these types wait for. A view does not protect the functions that it calls
--- from the search_path of its user, so this one sets its own.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
-DECLARE
-    place bigint;
-    first bigint;
-BEGIN
-    SELECT @extschema@._inbox_first_in_line(i.id) INTO place
-    FROM @extschema@.sequence_instance i
-    WHERE i.id = instance AND @extschema@._inbox_has_line(i.next_position, i.retain_until);
-    IF place IS NOT NULL THEN
-        SELECT m.id INTO first
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = place;
-        RETURN ARRAY['message ' || first];
-    END IF;
-    RETURN (
-        SELECT array_agg(DISTINCT p.type ORDER BY p.type)
-        FROM @extschema@.sequence_message_type t
-        CROSS JOIN unnest(@extschema@._inbox_missing_types(instance, t.release_condition, t.predecessors)) AS p (type)
-        WHERE t.message_type = ANY (types));
-END $$;
 
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
 SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
     coalesce(i.name, m.message_type) AS name, m.message_type, m.idempotence_id, m.sequence_instance_id, i.context_id,
-    m.position, m.state::text, m.attempts, m.last_error,
-    CASE m.state WHEN 'READY' THEN m.state_changed_at ELSE m.next_attempt_at END AS next_attempt_at,
+    m.position, CASE m.state WHEN 'INCOMING' THEN 'WAITING' ELSE m.state::text END AS state, m.attempts, m.last_error,
+    @extschema@._inbox_due_at(m.state, m.next_attempt_at, m.state_changed_at) AS next_attempt_at,
     CASE
+        WHEN m.state = 'INCOMING' THEN 'waiting'
         WHEN m.state <> 'FAILED' THEN lower(m.state)
         WHEN m.next_attempt_at IS NULL THEN 'dead'
         WHEN m.next_attempt_at > now() THEN 'retry'
         ELSE 'overdue'
     END AS status,
-    CASE
-        WHEN m.state <> 'WAITING' THEN NULL
-        WHEN i.next_position IS NOT NULL THEN ARRAY[format('position %s', i.next_position)]
-        ELSE @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type])
+    CASE m.state
+        WHEN 'INCOMING' THEN '{the next poll}'
+        WHEN 'WAITING' THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
     END AS waits_for,
-    octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at
+    octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
+    coalesce(m.label, m.message_type) AS type, CASE WHEN m.leased_until > now() THEN m.leased_until END AS leased_until,
+    m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
+    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts
 FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED';
@@ -4734,6 +6333,11 @@ COMMENT ON COLUMN @extschema@.inbox_messages.status IS
 COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
     'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
 COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
+COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
+COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS 'when its lease from inbox_poll() expires; NULL: it is not leased';
+COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS 'it was stored because inbox_take() refused it; last_error says why';
+COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS 'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
+COMMENT ON COLUMN @extschema@.inbox_messages.forgiven_attempts IS 'failures before an operator last retried it';
 COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
 
@@ -4744,10 +6348,10 @@ SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
         THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
-    w.waits_for
+    w.waits_for, @extschema@._inbox_decode_ranges(i.processed_ahead) AS processed_ahead
 FROM @extschema@.sequence_instance i
 CROSS JOIN LATERAL (
-    SELECT count(*) FILTER (WHERE m.state = 'WAITING') AS waiting,
+    SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
         count(*) FILTER (WHERE m.state = 'READY') AS ready,
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
@@ -4756,19 +6360,23 @@ CROSS JOIN LATERAL (
     WHERE m.sequence_instance_id = i.id) AS m
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
-    FROM @extschema@.sequential_inbox_idempotence c
+    FROM @extschema@._inbox_instance_claim c
     WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
 -- The claims of a stream do not say which instance they belong to.
 LEFT JOIN LATERAL (
     SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
 CROSS JOIN LATERAL (
     SELECT CASE
-        WHEN m.waiting = 0 THEN NULL
-        WHEN i.next_position IS NOT NULL THEN ARRAY[format('position %s', i.next_position)]
-        ELSE @extschema@._inbox_waits_for(i.id, m.waiting_types)
+        WHEN m.waiting_types IS NOT NULL THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, m.waiting_types))
     END AS waits_for) AS w;
-DROP FUNCTION IF EXISTS @extschema@._inbox_blocked_on(bigint);
 COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
+COMMENT ON COLUMN @extschema@.inbox_sequences.id IS 'the sequence_instance_id';
+COMMENT ON COLUMN @extschema@.inbox_sequences.sequence_name IS 'name of the sequence';
+COMMENT ON COLUMN @extschema@.inbox_sequences.context_id IS 'the context';
+COMMENT ON COLUMN @extschema@.inbox_sequences.state IS 'OPEN, CLOSED or EXPIRED';
+COMMENT ON COLUMN @extschema@.inbox_sequences.created_at IS 'when the instance was created';
+COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, or can be deleted; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS 'position ordering: later positions that were forced and processed';
 COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
 COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
 COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
@@ -4791,17 +6399,15 @@ BEGIN
     RETURN QUERY
         SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
             coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(m.state, CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
             m.attempts, m.last_error
         FROM (
             SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
             FROM @extschema@.inbox_claims c WHERE c.id1 = inbox_lookup.id1 AND c.id2 = inbox_lookup.id2
             UNION ALL
-            SELECT v.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
-                CASE v.kind WHEN 'sequence' THEN p.claimed_to END
-            FROM (VALUES ('consumer', inbox_lookup.id1), ('sequence', chr(1) || inbox_lookup.id1)) AS v (kind, name)
-            CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[inbox_lookup.id2]) AS p
-            WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = inbox_lookup.id2)) AS c
+            SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
+                CASE p.kind WHEN 'sequence' THEN p.claimed_to END
+            FROM @extschema@._inbox_packed_claims(inbox_lookup.id1, inbox_lookup.id2) AS p) AS c
         FULL JOIN (
             SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
                 CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
@@ -4822,61 +6428,46 @@ LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
     has_runs boolean := EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    instance @extschema@.sequence_instance;
+    declared @extschema@.sequence_type;
+    overdue  bigint[];
 BEGIN
     RETURN QUERY
         SELECT p.problem, m.message_type, m.idempotence_id, m.sequence_instance_id
         FROM @extschema@.sequenced_message m
         LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
         LEFT JOIN LATERAL (
             SELECT * FROM @extschema@.inbox_claims c
             WHERE c.id1 = m.message_type AND c.id2 = m.idempotence_id
               AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
             OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
         CROSS JOIN LATERAL (VALUES
-            (m.state = 'FAILED' AND (c.kind IS NOT NULL OR has_runs AND EXISTS (SELECT FROM @extschema@._inbox_find_packed(
-                CASE WHEN i.id IS NULL THEN m.message_type ELSE chr(1) || m.message_type END, ARRAY[m.idempotence_id]))),
+            (m.state = 'FAILED' AND (c.kind IS NOT NULL OR has_runs AND EXISTS (SELECT FROM @extschema@._inbox_packed_claims(m.message_type, m.idempotence_id) AS k
+                WHERE (k.kind = 'consumer') = (i.id IS NULL))),
                 'failed, but claimed'),
-            -- The claim of a stream can expire while its message is stored.
-            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL OR @extschema@._inbox_ring_name('', i.id) IS NULL),
+            -- A claim in the ring can expire while its message is stored.
+            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL AND m.state = 'SKIPPED' OR @extschema@._inbox_ring_name(s, '') IS NULL),
                 m.state || ' without a claim'),
-            (m.state IN ('WAITING', 'READY') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
+            (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
-            (m.state IN ('WAITING', 'READY') AND i.id IS NULL, m.state || ' without an instance'),
+            (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
             (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
-            (m.state = 'WAITING' AND m.position <= i.next_position, 'waits, although it is next'),
-            (m.state = 'READY' AND m.next_attempt_at IS NULL, 'READY, but inbox_next() cannot find it')
+            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL, m.state || ', but inbox_next() cannot find it')
         ) AS p (is_true, problem)
         WHERE p.is_true;
-    RETURN QUERY
-        SELECT 'waits, although its predecessors have passed', m.message_type, m.idempotence_id, m.sequence_instance_id
-        FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE m.state = 'WAITING' AND s.ordering = 'conditions'
-          AND @extschema@._inbox_missing_types(m.sequence_instance_id, t.release_condition, t.predecessors) IS NULL;
-    RETURN QUERY
-        SELECT 'waits, although it is the first in line', m.message_type, m.idempotence_id, m.sequence_instance_id
-        FROM @extschema@.sequence_instance i
-        CROSS JOIN LATERAL (SELECT @extschema@._inbox_first_in_line(i.id) OFFSET 0) AS f (place)     -- once for each instance
-        JOIN @extschema@.sequenced_message m ON m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position = f.place
-        WHERE @extschema@._inbox_has_line(i.next_position, i.retain_until);
-    RETURN QUERY
-        SELECT 'claimed twice', ltrim(c.consumer, chr(1)), c.message_id, NULL::bigint
-        FROM @extschema@._inbox_plain_claim c
-        WHERE c.place < 3
-        GROUP BY c.consumer, c.message_id
-        HAVING count(*) > 1;
-    IF has_runs THEN     -- Citus never packs claims, and cannot do this
+    FOR instance IN
+        SELECT i.* FROM @extschema@.sequence_instance i
+        WHERE i.id IN (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.state = 'WAITING')
+    LOOP
+        SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+        overdue := @extschema@._inbox_releasable(declared, instance, false);
         RETURN QUERY
-            SELECT 'claimed again after it was packed', ltrim(c.consumer, chr(1)), p.key, NULL::bigint
-            FROM (
-                SELECT o.consumer, array_agg(o.message_id) AS ids
-                FROM @extschema@._inbox_plain_claim o
-                WHERE o.place < 3 AND o.place <> (SELECT (max(r.generation) + 1) % 3 FROM @extschema@.inbox_claim_ring r)
-                GROUP BY o.consumer) AS c
-            CROSS JOIN LATERAL @extschema@._inbox_find_packed(c.consumer, c.ids) AS p;
-    END IF;
+            SELECT @extschema@._inbox_overdue_reason(declared), m.message_type, m.idempotence_id, m.sequence_instance_id
+            FROM @extschema@.sequenced_message m WHERE m.id = ANY (overdue) AND m.state = 'WAITING';
+    END LOOP;
+    RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint FROM @extschema@._inbox_ring_problems() AS p;
 END $$;
 
 -- Each statement has its own snapshot, because the function is volatile.
@@ -4910,6 +6501,18 @@ COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a u
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
@@ -4966,6 +6569,99 @@ BEGIN ATOMIC
         message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
 END;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'the same for a uuid';
 -- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

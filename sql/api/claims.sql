@@ -1,13 +1,38 @@
--- Claiming messages.
+-- Claiming messages, without regard to their order.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    declared @extschema@.sequence_type;
+    instance bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
+    SELECT i.id INTO instance
+    FROM @extschema@.sequence_instance i
+    WHERE i.name = sequence_name AND i.context_id = context_id;
+    IF FOUND THEN
+        RETURN instance;
+    END IF;
+
+    PERFORM @extschema@._inbox_lock_declarations();
+    declared := @extschema@._inbox_declaration(sequence_name);
+    IF declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+    RETURN (@extschema@._inbox_lock_context(declared, context_id)).id;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
+    'returns the id of the sequence instance of a context, and creates the instance if there is none';
 
 -- Claims a message for a plain consumer. Returns false for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
     END IF;
-    IF @extschema@._inbox_insert_plain_claim(consumer, message_id) THEN
+    IF @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
         RETURN true;
     END IF;
@@ -19,23 +44,37 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    declared @extschema@.sequence_type;
+    old      bigint;
 BEGIN
     IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
-    ELSIF NOT EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id) THEN
+    END IF;
+    -- The type decides where the claim lives. It need not be declared.
+    SELECT s.* INTO declared
+    FROM @extschema@.sequence_instance i
+    JOIN @extschema@.sequence_type s
+        ON s.name = coalesce((SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = message_type), i.name)
+    WHERE i.id = sequence_instance_id;
+    IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
+    ELSIF @extschema@._inbox_has_line(declared) THEN
+        PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, NULL, NULL);
     END IF;
-    INSERT INTO @extschema@.sequential_inbox_idempotence AS c (message_type, idempotence_id, sequence_instance_id)
-    VALUES (message_type, idempotence_id, sequence_instance_id)
-    ON CONFLICT DO NOTHING;
-    IF FOUND THEN
-        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
-        RETURN true;
+    IF NOT @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_has_line(declared) THEN
+        old := (@extschema@._inbox_find_message(message_type, idempotence_id, false)).sequence_instance_id;
     END IF;
-    RETURN false;
+    PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
+    IF old IS NOT NULL THEN
+        PERFORM @extschema@._inbox_message_has_passed(old);
+    END IF;
+    RETURN true;
 END $$;
 
--- Claims the messages in the order of their ids, so that two batches cannot deadlock.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -43,7 +82,7 @@ DECLARE
     claimed   text[];
     message   text;
 BEGIN
-    PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
+    PERFORM @extschema@._inbox_check_consumer(consumer);
     IF message_ids IS NULL THEN
         PERFORM @extschema@._inbox_check_text('message_ids', NULL, 0);
     END IF;
@@ -55,8 +94,7 @@ BEGIN
         PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
     END IF;
 
-    claimed := @extschema@._inbox_insert_plain_claims(
-        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
+    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE NOT is_latest OR EXISTS (
@@ -74,81 +112,30 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    size integer;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
+    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
     PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
     IF jsonb_typeof(attributes) <> 'object' THEN
         PERFORM @extschema@._inbox_raise_invalid(
             'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
             'Pass for example ''{"source": "orders"}''.');
     END IF;
-    SELECT octet_length((coalesce(c.attributes, '{}') || attributes)::text) INTO size
-    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = consumer AND c.message_id = message_id
-    ORDER BY c.place DESC LIMIT 1;
-    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
-    RETURN @extschema@._inbox_update_plain_claim(consumer, message_id, NULL, NULL, attributes);
+    RETURN @extschema@._inbox_annotate_claim(consumer, message_id, attributes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
     'merges attributes into the claim of a plain consumer; false: there is no such claim';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    claim record;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('consumer', consumer, 'message_id', message_id);
-    claim := @extschema@._inbox_delete_plain_claim(consumer, message_id, true);
-    IF claim.is_deleted THEN
-        DELETE FROM @extschema@.sequenced_message m      -- the trace of inbox_skip()
-        WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL;
+    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
+    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+        RETURN false;
     END IF;
-    RETURN claim.is_deleted;
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED';
+    RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
     'deletes the claim of a plain consumer, so that a replay is processed again; false: there is no such claim';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    declared @extschema@.sequence_type;
-    instance bigint;
-BEGIN
-    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
-    SELECT i.id INTO instance
-    FROM @extschema@.sequence_instance i
-    WHERE i.name = sequence_name AND i.context_id = context_id;
-    IF FOUND THEN
-        RETURN instance;
-    END IF;
-
-    -- This only locks the table, so that the declaration cannot change after it was read.
-    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence_name FOR SHARE;
-    END IF;
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
-    IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
-    END IF;
-    RETURN (@extschema@._inbox_lock_context(sequence_name, declared.ordering, context_id)).id;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
-    'returns the id of the sequence instance of a context, and creates the instance if there is none';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
-LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';

@@ -17,6 +17,18 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempo
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
 
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
@@ -72,3 +84,96 @@ BEGIN ATOMIC
         message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
 END;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'the same for a uuid';

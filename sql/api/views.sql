@@ -1,34 +1,4 @@
--- Views, inbox_lookup() and inbox_check().
-
-CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
-SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
-    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
-FROM @extschema@.sequential_inbox_idempotence c
-UNION ALL
-SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
-FROM @extschema@._inbox_plain_claim c
-WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
-    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
-UNION ALL
--- Streams have their claims in the ring, too. Those whose message is not stored are processed.
-SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
-    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
-FROM @extschema@.sequence_message_type t
-JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
-LEFT JOIN @extschema@.sequenced_message m
-    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
-WHERE c.place = 3 OR NOT EXISTS (
-    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id);
-COMMENT ON VIEW @extschema@.inbox_claims IS
-    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
-COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
-COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
-COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
-COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
-COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+-- Views of stored messages and instances, and inbox_lookup().
 
 CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
 SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts, m.last_error,
@@ -38,52 +8,43 @@ FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
 COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.message_type IS 'the message type, or the plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.position IS 'its place in the instance';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.state IS 'always FAILED';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.attempts IS 'failures so far';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.last_error IS 'the newest failure, or why the message was rejected';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.next_attempt_at IS 'always NULL';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.created_at IS 'when the message was stored';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.state_changed_at IS 'when it last failed';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.rejected IS 'its sequence does not accept it';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_name IS 'the sequence; NULL for a plain consumer''s message';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.context_id IS 'the context of the sequence instance';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.payload_size IS 'size of the payload in bytes; NULL: none is stored';
-
--- Returns the message types that waiting messages of these types wait for. A view does not protect the functions that it calls
--- from the search_path of its user, so this one sets its own.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
-DECLARE
-    place bigint;
-    first bigint;
-BEGIN
-    SELECT @extschema@._inbox_first_in_line(i.id) INTO place
-    FROM @extschema@.sequence_instance i
-    WHERE i.id = instance AND @extschema@._inbox_has_line(i.next_position, i.retain_until);
-    IF place IS NOT NULL THEN
-        SELECT m.id INTO first
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = place;
-        RETURN ARRAY['message ' || first];
-    END IF;
-    RETURN (
-        SELECT array_agg(DISTINCT p.type ORDER BY p.type)
-        FROM @extschema@.sequence_message_type t
-        CROSS JOIN unnest(@extschema@._inbox_missing_types(instance, t.release_condition, t.predecessors)) AS p (type)
-        WHERE t.message_type = ANY (types));
-END $$;
 
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
 SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
     coalesce(i.name, m.message_type) AS name, m.message_type, m.idempotence_id, m.sequence_instance_id, i.context_id,
-    m.position, m.state::text, m.attempts, m.last_error,
-    CASE m.state WHEN 'READY' THEN m.state_changed_at ELSE m.next_attempt_at END AS next_attempt_at,
+    m.position, CASE m.state WHEN 'INCOMING' THEN 'WAITING' ELSE m.state::text END AS state, m.attempts, m.last_error,
+    @extschema@._inbox_due_at(m.state, m.next_attempt_at, m.state_changed_at) AS next_attempt_at,
     CASE
+        WHEN m.state = 'INCOMING' THEN 'waiting'
         WHEN m.state <> 'FAILED' THEN lower(m.state)
         WHEN m.next_attempt_at IS NULL THEN 'dead'
         WHEN m.next_attempt_at > now() THEN 'retry'
         ELSE 'overdue'
     END AS status,
-    CASE
-        WHEN m.state <> 'WAITING' THEN NULL
-        WHEN i.next_position IS NOT NULL THEN ARRAY[format('position %s', i.next_position)]
-        ELSE @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type])
+    CASE m.state
+        WHEN 'INCOMING' THEN '{the next poll}'
+        WHEN 'WAITING' THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
     END AS waits_for,
-    octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at
+    octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
+    coalesce(m.label, m.message_type) AS type, CASE WHEN m.leased_until > now() THEN m.leased_until END AS leased_until,
+    m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
+    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts
 FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED';
@@ -105,6 +66,11 @@ COMMENT ON COLUMN @extschema@.inbox_messages.status IS
 COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
     'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
 COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
+COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
+COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS 'when its lease from inbox_poll() expires; NULL: it is not leased';
+COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS 'it was stored because inbox_take() refused it; last_error says why';
+COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS 'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
+COMMENT ON COLUMN @extschema@.inbox_messages.forgiven_attempts IS 'failures before an operator last retried it';
 COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
 
@@ -115,10 +81,10 @@ SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
         THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
-    w.waits_for
+    w.waits_for, @extschema@._inbox_decode_ranges(i.processed_ahead) AS processed_ahead
 FROM @extschema@.sequence_instance i
 CROSS JOIN LATERAL (
-    SELECT count(*) FILTER (WHERE m.state = 'WAITING') AS waiting,
+    SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
         count(*) FILTER (WHERE m.state = 'READY') AS ready,
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
@@ -127,19 +93,23 @@ CROSS JOIN LATERAL (
     WHERE m.sequence_instance_id = i.id) AS m
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
-    FROM @extschema@.sequential_inbox_idempotence c
+    FROM @extschema@._inbox_instance_claim c
     WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
 -- The claims of a stream do not say which instance they belong to.
 LEFT JOIN LATERAL (
     SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
 CROSS JOIN LATERAL (
     SELECT CASE
-        WHEN m.waiting = 0 THEN NULL
-        WHEN i.next_position IS NOT NULL THEN ARRAY[format('position %s', i.next_position)]
-        ELSE @extschema@._inbox_waits_for(i.id, m.waiting_types)
+        WHEN m.waiting_types IS NOT NULL THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, m.waiting_types))
     END AS waits_for) AS w;
-DROP FUNCTION IF EXISTS @extschema@._inbox_blocked_on(bigint);
 COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
+COMMENT ON COLUMN @extschema@.inbox_sequences.id IS 'the sequence_instance_id';
+COMMENT ON COLUMN @extschema@.inbox_sequences.sequence_name IS 'name of the sequence';
+COMMENT ON COLUMN @extschema@.inbox_sequences.context_id IS 'the context';
+COMMENT ON COLUMN @extschema@.inbox_sequences.state IS 'OPEN, CLOSED or EXPIRED';
+COMMENT ON COLUMN @extschema@.inbox_sequences.created_at IS 'when the instance was created';
+COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, or can be deleted; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS 'position ordering: later positions that were forced and processed';
 COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
 COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
 COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
@@ -162,17 +132,15 @@ BEGIN
     RETURN QUERY
         SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
             coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(m.state, CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
             m.attempts, m.last_error
         FROM (
             SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
             FROM @extschema@.inbox_claims c WHERE c.id1 = inbox_lookup.id1 AND c.id2 = inbox_lookup.id2
             UNION ALL
-            SELECT v.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
-                CASE v.kind WHEN 'sequence' THEN p.claimed_to END
-            FROM (VALUES ('consumer', inbox_lookup.id1), ('sequence', chr(1) || inbox_lookup.id1)) AS v (kind, name)
-            CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[inbox_lookup.id2]) AS p
-            WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = inbox_lookup.id2)) AS c
+            SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
+                CASE p.kind WHEN 'sequence' THEN p.claimed_to END
+            FROM @extschema@._inbox_packed_claims(inbox_lookup.id1, inbox_lookup.id2) AS p) AS c
         FULL JOIN (
             SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
                 CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind

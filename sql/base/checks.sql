@@ -67,3 +67,28 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RAISE invalid_parameter_value USING MESSAGE = message, DETAIL = detail, HINT = hint;
 END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_count(argument text, given integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF (given >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_text(argument, given::text, 20), @extschema@._inbox_raise_invalid(
+            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.', 'Leave it out for the default.');
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch_size(argument text, given integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_limit(argument, given, 10000, 'messages');
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_delay(argument text, given interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given < interval '0' OR given > interval '1000 years' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must be between 0 and 1000 years: "%s"', argument, given),
+            'The message is retried when this time is over.', 'Pass an interval such as ''5 minutes''.');
+    END IF;
+END $$;

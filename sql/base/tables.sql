@@ -6,7 +6,8 @@
 --     -------------   ----------------   --------------------------------------------------------
 --     none            none               is unknown, or its claim was given back
 --     not processed   none               was claimed with inbox_claim()
---     not processed   WAITING or READY   waits for its predecessors, or for inbox_next()
+--     not processed   WAITING or READY   waits for its predecessors, or for a consumer
+--     not processed   INCOMING           was put while its instance was locked, and has no place yet
 --     processed       none               was processed
 --     processed       SKIPPED            was skipped by an operator
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
@@ -18,10 +19,11 @@
 --
 --   * Locks are taken in this order: sequence instance, claim, record.
 --   * If two transactions want the same message, the unique key of the claims decides. So a function that
---     retries, skips or fails a message takes its claim first, and reads the record after that.
+--     retries, skips or fails a message takes its claim first, and reads the record after that. Only a READY
+--     message of a plain consumer, which has a claim and no instance, belongs to whoever locks its record.
 --   * The winner of a claim deletes the FAILED record of the message. So a failure cannot come back after a resend.
 --
--- All files in this folder follow these conventions:
+-- All SQL files follow these conventions:
 --
 --   * The script may run again on an existing installation. That is how an installation is upgraded.
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
@@ -37,9 +39,19 @@ DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
     CREATE DOMAIN @extschema@._inbox_message_state AS text COLLATE "C"
-        CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED'));
+        CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED', 'INCOMING'));
 EXCEPTION
     WHEN duplicate_object THEN NULL;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (
+        SELECT FROM pg_constraint c WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
+    THEN
+        ALTER DOMAIN @extschema@._inbox_message_state DROP CONSTRAINT _inbox_message_state_check;
+        ALTER DOMAIN @extschema@._inbox_message_state ADD CONSTRAINT _inbox_message_state_check
+            CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED', 'INCOMING'));
+    END IF;
 END $$;
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
@@ -53,6 +65,11 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
     messages        jsonb NOT NULL,
     required_types  text[] COLLATE "C" NOT NULL
 );
+ALTER TABLE @extschema@.sequence_type
+    ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
+    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+COMMENT ON COLUMN @extschema@.sequence_type.options IS 'the options of its ordering that messages uses, such as keepOrder';
+COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS 'conditions ordering: one of its types belonged to a stream, whose claims still count';
 COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
 COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
 COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
@@ -90,6 +107,19 @@ COMMENT ON COLUMN @extschema@.sequence_message_type.release_condition IS 'what m
 COMMENT ON COLUMN @extschema@.sequence_message_type.predecessors IS
     'all message types that the release condition names';
 COMMENT ON INDEX @extschema@.sequence_message_type_sequence_name IS 'finds the message types of a sequence';
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
+    sequence_name text COLLATE "C" NOT NULL,
+    message_type  text COLLATE "C" NOT NULL,
+    for_all_types boolean NOT NULL,
+    was_stream    boolean NOT NULL,
+    PRIMARY KEY (sequence_name, message_type)
+);
+COMMENT ON TABLE @extschema@.sequence_former_type IS 'Message types of earlier declarations, so that a redeclaration does not make known ids new';
+COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
+COMMENT ON COLUMN @extschema@.sequence_former_type.message_type IS 'the type under which it has claimed messages';
+COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS 'it had no types, and claimed all messages under its own name';
+COMMENT ON COLUMN @extschema@.sequence_former_type.was_stream IS 'the ring may have its claims';
 
 -- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
 -- leaves room on the page for the UPDATE of every received message.
@@ -150,6 +180,15 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
+-- Where _inbox_expire_stream_claims() goes on. It is not dumped: without its row, a round starts again.
+CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
+    message_type   text COLLATE "C" PRIMARY KEY,
+    idempotence_id text COLLATE "C"
+);
+COMMENT ON TABLE @extschema@._inbox_expiry_cursor IS 'internal';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS 'the last id that housekeeping has looked at; NULL: the round is complete';
+
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
     id                   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -168,13 +207,28 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
     message_key          bytea,
     headers              jsonb
 );
-ALTER TABLE @extschema@.sequenced_message ADD COLUMN IF NOT EXISTS errors jsonb NOT NULL DEFAULT '[]';
+ALTER TABLE @extschema@.sequenced_message
+    ADD COLUMN IF NOT EXISTS errors jsonb NOT NULL DEFAULT '[]',
+    ADD COLUMN IF NOT EXISTS rejected_because text,
+    ADD COLUMN IF NOT EXISTS forgiven_attempts integer NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS label text COLLATE "C",
+    ADD COLUMN IF NOT EXISTS is_tombstone boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS invalid jsonb,
+    ADD COLUMN IF NOT EXISTS leased_until timestamptz,
+    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false;
 CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_instance
     ON @extschema@.sequenced_message (sequence_instance_id, state, position, created_at);
 CREATE INDEX IF NOT EXISTS sequenced_message_due
     ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_leased
+    ON @extschema@.sequenced_message (sequence_instance_id) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_invalid
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer'), (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
+    WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
+      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
@@ -184,7 +238,7 @@ COMMENT ON COLUMN @extschema@.sequenced_message.sequence_instance_id IS
     'the sequence instance; NULL: a message of a plain consumer';
 COMMENT ON COLUMN @extschema@.sequenced_message.position IS
     'position ordering: the place in the instance, from 1; arrival ordering: the place in the line';
-COMMENT ON COLUMN @extschema@.sequenced_message.state IS 'WAITING, READY, FAILED or SKIPPED';
+COMMENT ON COLUMN @extschema@.sequenced_message.state IS 'INCOMING, WAITING, READY, FAILED or SKIPPED';
 COMMENT ON COLUMN @extschema@.sequenced_message.rejected IS 'FAILED, because its sequence does not accept it';
 COMMENT ON COLUMN @extschema@.sequenced_message.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.sequenced_message.last_error IS 'the newest failure, or why the message was rejected';
@@ -197,6 +251,17 @@ COMMENT ON COLUMN @extschema@.sequenced_message.message_key IS 'the message key,
 COMMENT ON COLUMN @extschema@.sequenced_message.headers IS 'the headers';
 COMMENT ON COLUMN @extschema@.sequenced_message.errors IS
     'the last 10 failures, the newest first: [{"at": time, "error": its first 2,000 characters}]';
+COMMENT ON COLUMN @extschema@.sequenced_message.rejected_because IS
+    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected it';
+COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS 'failures before an operator last retried it; they do not count against max_attempts';
+COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
+COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS 'the payload is NULL because the message has none, not because it was left out';
+COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS 'if it was invalid when it arrived: its consumer, id, context and position';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS 'inbox_poll() does not return it again before this time';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS 'it was delivered alone, so the expiry of this lease counts as a failure';
+COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_invalid IS 'finds the messages of a consumer whose type may not be declared';
+COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_instance IS 'finds the unfinished messages of an instance';

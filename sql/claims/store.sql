@@ -1,139 +1,345 @@
--- Claims of both kinds. For a plain consumer, "type" is its name and the instance is NULL.
+-- The claim store. Only this file, and store_batch.sql for many claims at once, knows where a claim lives:
+--
+--     claim of                in the ring             in sequential_inbox_idempotence
+--     ---------------------   ---------------------   ------------------------------------------------------------------
+--     a plain consumer        under its name          no
+--     a sequence that ends    no                      yes, and it is deleted with its instance
+--     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive claim_retention
+--
+-- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A declaration
+-- can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which then only has old claims.
+--
+-- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its name.
 
--- What ends has its claims with its instance, and loses them with it. A stream never ends. So its claims are in the ring, like
--- those of plain consumers, and are kept for claim_retention.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
 
--- Returns the name under which the ring may have a claim: that of a plain consumer (NULL as instance), or a message type. A
--- character that nobody uses keeps a message type apart from a consumer of the same name. Returns NULL if the sequence is ordered by
--- conditions. A position sequence can become a stream, or get an end, by a new declaration. So its claims can be in both places.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(type text, instance bigint) RETURNS text
+-- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN chr(1) || type;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream_name(claim_name text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN claim_name ^@ chr(1);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_type_of(claim_name text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN claim_name ^@ chr(1) THEN substr(claim_name, 2) ELSE claim_name END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_consumer(consumer text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance IS NULL THEN
-        RETURN type;
-    ELSIF EXISTS (
-        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-        WHERE i.id = instance AND s.ordering <> 'conditions')
-    THEN
-        RETURN chr(1) || type;
+    PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
+    IF @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'consumer must not begin with the control character U+0001', 'Such names are reserved for the claims of streams.',
+            'Choose another name.');
     END IF;
-    RETURN NULL;
 END $$;
 
--- Inserts a claim and nothing else. Waits while another transaction has the message. Returns false for a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(type text, key text, instance bigint) RETURNS boolean
+-- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN (declared).name IS NULL THEN type
+    WHEN (declared).ordering <> 'conditions' OR (declared).was_stream THEN @extschema@._inbox_stream_name(type)
+END;
+
+-- A position stream remembers ids for the longer of its retention and claim_retention.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN declared.ordering = 'position' AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
+END $$;
+
+-- Returns the instance that has claimed a message. The ring does not know it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claiming_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key);
+END $$;
+
+-- Whether a message is certainly claimed, without locking it. An older snapshot may show a row that has been deleted since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    ring_name text := @extschema@._inbox_ring_name(type, instance);
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
-    IF instance IS NULL THEN
-        RETURN @extschema@._inbox_insert_plain_claim(type, key);
-    ELSIF ring_name IS NOT NULL THEN
-        -- This raises 40001 if the claim was given back after the snapshot.
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c
-        WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
-        IF FOUND THEN
-            RETURN false;
-        ELSIF EXISTS (
-            SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-            WHERE i.id = instance AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
-        THEN
-            RETURN @extschema@._inbox_insert_plain_claim(ring_name, key);
-        ELSIF @extschema@._inbox_ring_has(ring_name, key) THEN
-            RETURN false;
+    RETURN declared.name IS NOT NULL AND current_setting('transaction_isolation') = 'read committed'
+            AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL
+        OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
+END $$;
+
+-- Whether a message is claimed under one of these claim names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        IF @extschema@._inbox_is_stream_name(name) AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL THEN
+            RETURN true;
+        ELSIF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stream_name(name) THEN
+            CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
+            RETURN true;
+        ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
+            RETURN true;
         END IF;
+        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer one. Deleted, the
+        -- row still makes later deliveries wait. They then find the caller's claim, so only one side needs to take both names.
+        PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
+    END LOOP;
+    RETURN false;
+END $$;
+
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
+-- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    processed timestamptz := CASE purpose WHEN 'processed' THEN clock_timestamp() END;
+BEGIN
+    IF declared.name IS NULL THEN
+        RETURN @extschema@._inbox_insert_plain_claim(type, key);
+    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
+        -- This raises 40001 if the claim was given back after the snapshot.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+            RETURN false;
+        ELSIF purpose <> 'claimed' AND NOT @extschema@._inbox_outlives_ring(declared) THEN
+            RETURN true;
+        END IF;
+    ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN
+        RETURN false;
     END IF;
-    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id)
-    VALUES (type, key, instance)
+    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
+    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key, instance, processed)
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of this instance, unless the message is processed. Returns its attempts as "failures".
+-- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as "failures". The ring
+-- does not know either for a stream: there, the claim is only deleted if the caller knows that the message "is_unfinished".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
-    type text, key text, instance bigint, OUT is_deleted boolean, OUT failures integer)
+    declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
+    OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$
 DECLARE
-    ring_name text := @extschema@._inbox_ring_name(type, instance);
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    in_ring   record;
 BEGIN
-    IF instance IS NOT NULL THEN
+    IF declared.name IS NOT NULL THEN
         DELETE FROM @extschema@.sequential_inbox_idempotence c
-        WHERE c.message_type = type AND c.idempotence_id = key
-          AND c.sequence_instance_id = instance AND c.processed_at IS NULL
+        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance AND c.processed_at IS NULL
         RETURNING c.attempts INTO failures;
-        is_deleted := FOUND;
     END IF;
-    IF is_deleted IS NOT TRUE AND ring_name IS NOT NULL THEN
-        SELECT d.is_deleted, d.failures INTO is_deleted, failures
-        FROM @extschema@._inbox_delete_plain_claim(ring_name, key, false) AS d;
+    is_deleted := FOUND;
+    IF ring_name IS NOT NULL AND (is_deleted OR is_unfinished OR declared.name IS NULL) THEN
+        in_ring := @extschema@._inbox_delete_plain_claim(ring_name, key, false);
+        is_deleted := is_deleted OR in_ring.is_deleted;
+        failures := coalesce(failures, in_ring.failures);
     END IF;
 END $$;
 
--- Marks a claimed message as processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(type text, key text, instance bigint) RETURNS void
+-- Deletes a claim even if its message is processed. Returns whether the ring had it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now           timestamptz := clock_timestamp();
-    current_table integer;
-    ring_name     text;
-    failures      integer;
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
-    IF instance IS NOT NULL THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
-        WHERE c.message_type = type AND c.idempotence_id = key;
-        IF FOUND THEN
-            RETURN;
-        END IF;
+    IF declared.name IS NOT NULL THEN
+        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
-    ring_name := @extschema@._inbox_ring_name(type, instance);
-    IF ring_name IS NULL THEN
-        RETURN;
-    ELSIF instance IS NOT NULL THEN
-        -- A message of a stream may have been stored for so long that its claim expires soon, or is gone. Only the current table keeps it
-        -- for a whole retention from now on. A plain consumer has just made its claim.
-        current_table := @extschema@._inbox_enter_ring() % 3;
-        IF NOT EXISTS (
-            SELECT FROM @extschema@._inbox_plain_claim c
-            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = key)
-        THEN
-            SELECT d.failures INTO failures FROM @extschema@._inbox_delete_plain_claim(ring_name, key, true) AS d;
-            PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
-        END IF;
-    END IF;
-    PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, failures, NULL);
+    RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
 END $$;
 
--- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it
+-- for a whole retention from now on.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    key           text;
+BEGIN
+    FOR key IN
+        SELECT k.id FROM unnest(keys) AS k (id)
+        WHERE (
+            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL
+    LOOP
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+    END LOOP;
+END $$;
+
+-- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, with_time boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    IF NOT FOUND AND ring_name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        IF with_time THEN
+            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+        END IF;
+    END IF;
+END $$;
+
+-- Keeps the number of failures in a claim, for the next failure.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_update_plain_claim(CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
+    END IF;
+END $$;
+
+-- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    size integer;
+BEGIN
+    SELECT octet_length((coalesce(c.attributes, '{}') || new_attributes)::text) INTO size
+    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key
+    ORDER BY c.place DESC LIMIT 1;
+    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
+    RETURN @extschema@._inbox_update_plain_claim(type, key, NULL, NULL, new_attributes);
+END $$;
+
+-- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
+-- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that only looks
+-- like a new one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    own   bigint := pg_current_xact_id()::text;
+    later bigint := writer::text::bigint - own & 4294967295;     -- an xid has 32 bits
+BEGIN
+    RETURN later < 2147483648 AND pg_xact_status((own + later)::text::xid8) = 'in progress';
+EXCEPTION
+    WHEN invalid_parameter_value THEN
+        RETURN false;
+END $$;
+
+-- Whether this transaction has written the claim of a message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    writer    xid;
+BEGIN
+    SELECT c.xmin INTO writer
+    FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance;
+    IF NOT FOUND AND ring_name IS NOT NULL THEN
+        SELECT c.xmin INTO writer FROM (
+            SELECT o.xmin FROM @extschema@.inbox_claim_0 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_1 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_2 o WHERE o.consumer = ring_name AND o.message_id = key) AS c;
+    END IF;
+    RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
+END $$;
+
+-- Whether the ring has claims of this name. A packed claim does not tell its name, so "or_packed" counts each of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+END $$;
+
+-- Returns the packed claims of a message that have no row, and between which times they were made.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text) RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
+LANGUAGE sql STABLE AS $$
+    SELECT v.kind, p.claimed_from, p.claimed_to
+    FROM (VALUES ('consumer', $1), ('sequence', @extschema@._inbox_stream_name($1))) AS v (kind, name)
+    CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[$2]) AS p
+    WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = $2)
+      AND (v.kind = 'consumer' OR NOT EXISTS (
+          SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = $1 AND c.idempotence_id = $2)) $$;
+
+-- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its instance
+-- would be a duplicate, although nobody has handled it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    failures integer;
-    probe    bigint;
+    unfinished record;
 BEGIN
-    IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
-        RETURN;
-    END IF;
-    DELETE FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance IS NULL)
-    RETURNING m.attempts INTO failures;
-    IF FOUND THEN
-        IF instance IS NOT NULL THEN
-            UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures
-            WHERE c.message_type = type AND c.idempotence_id = key;
-        END IF;
-        IF instance IS NULL OR NOT FOUND THEN
-            PERFORM @extschema@._inbox_update_plain_claim(
-                @extschema@._inbox_ring_name(type, instance), key, NULL, failures, NULL);
-        END IF;
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- This transaction does not see a failure that was recorded after its snapshot. The unique index does, and so
-        -- this INSERT raises 40001.
-        INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-        VALUES (type, key, instance, 'FAILED')
-        ON CONFLICT DO NOTHING
-        RETURNING id INTO probe;
-        DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+    FOR unfinished IN
+        SELECT @extschema@._inbox_ring_name(s, m.message_type) AS ring_name, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_ring_name(s, '') IS NOT NULL
+        WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
+    LOOP
+        PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);
+    END LOOP;
+    RETURN OLD;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+        CREATE OR REPLACE TRIGGER sequence_instance_give_back BEFORE DELETE ON @extschema@.sequence_instance
+            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_give_back_claims();
+    ELSIF EXISTS (
+        SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
+    THEN
+        DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;
 END $$;
+
+-- The claims that know their instance.
+CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
+COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
+    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c
+UNION ALL
+SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+FROM @extschema@._inbox_plain_claim c
+WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
+    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
+UNION ALL
+-- A message of a stream is processed unless it is stored.
+SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
+    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
+FROM (
+    SELECT d.message_type FROM @extschema@.sequence_message_type d
+    UNION SELECT s.name FROM @extschema@.sequence_type s
+    UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
+JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
+LEFT JOIN @extschema@.sequenced_message m
+    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
+WHERE NOT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence o WHERE o.message_type = t.message_type AND o.idempotence_id = c.message_id)
+  AND (c.place = 3 OR NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id));
+COMMENT ON VIEW @extschema@.inbox_claims IS
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
+COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
+COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
+COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
+COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
+    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+
+-- A loose index scan: one lookup for each name.
+CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
+WITH RECURSIVE consumer (name) AS (
+    SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
+    UNION ALL
+    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c WHERE c.name IS NOT NULL)
+SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
+COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
+COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';

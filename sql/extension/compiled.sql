@@ -34,31 +34,15 @@ LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_4_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
     'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
--- The library receives a message that arrives in order. In all other cases, it calls the function that receive.sql has created. Here
--- that function gets another name. A database that is not in UTF-8 keeps it as it is.
-DO $install$
-DECLARE
-    definition text := pg_get_functiondef('@extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)'::regprocedure);
-BEGIN
-    IF getdatabaseencoding() <> 'UTF8' THEN
-        RETURN;
-    END IF;
-    EXECUTE regexp_replace(definition, '[.]inbox_receive[(]', '._inbox_receive(');     -- the first one only
-    EXECUTE $sql$
-        CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-            message_type text, idempotence_id text, context_id text,
-            payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-            "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-            OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-        LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_4_wrapper' $sql$;
-END $install$;
-
--- The library calls this after a message that may complete its instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-BEGIN
-    PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_lock_instance(instance));
-END $$;
+-- The library receives a message that arrives in order. In all other cases, it calls _inbox_receive().
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id text,
+    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_4_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
 
 -- The next functions look something up in an index.
 

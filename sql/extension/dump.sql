@@ -33,6 +33,7 @@ END $$;
 SELECT pg_extension_config_dump('@extschema@.inbox_setting', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_type', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_message_type', '');
+SELECT pg_extension_config_dump('@extschema@.sequence_former_type', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_instance', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_instance_id_seq', '');
 SELECT pg_extension_config_dump('@extschema@.sequential_inbox_idempotence', '');

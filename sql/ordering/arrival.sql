@@ -1,86 +1,117 @@
--- Ordering by arrival.
+-- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
+--
+-- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an open instance, so
+-- a message that need not wait writes nothing but its claim.
 
--- Arrival ordering: returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
+-- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
 -- do not. There is one query for each state, because then each one reads a single entry of the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(instance bigint) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, instance bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
-DECLARE
-    failed bigint;
 BEGIN
-    SELECT min(m.position) INTO failed
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED';
-    IF failed IS NOT NULL AND EXISTS (
-        SELECT FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-        WHERE i.id = instance AND s.on_failure = 'skip')
-    THEN
-        SELECT min(m.position) INTO failed
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL;
-    END IF;
-    RETURN least(failed,
+    RETURN least(
+        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)),
         (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
         (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
 END $$;
 
--- Arrival ordering: locks the instance of a message that has failed, before the caller claims the message. If it is sent again with
--- another context, this locks the instances of both, always in the same order.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(type text, key text, instance bigint) RETURNS void
+-- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_in_line(instance bigint, known @extschema@.sequenced_message) RETURNS bigint
 LANGUAGE plpgsql AS $$
-DECLARE
-    old bigint;
 BEGIN
-    SELECT m.sequence_instance_id INTO old
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
-    IF FOUND THEN
-        PERFORM @extschema@._inbox_lock_instance(least(old, instance)), @extschema@._inbox_lock_instance(old);
+    IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
+        RETURN known.position;
     END IF;
-END $$;
-
--- Arrival ordering: locks the instance of a context, if messages may be in line.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(sequence text, context text) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state
-    WHERE i.name = sequence AND i.context_id = context AND i.state = 'OPEN'
-    RETURNING i.* INTO instance;
-    RETURN instance;
-END $$;
-
--- Arrival ordering: returns the place behind all messages in line.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
     RETURN 1 + greatest(0,
         (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
         (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
         (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
 END $$;
 
--- Arrival ordering: whether messages of this context may be in line. Only then is its instance open.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(next_position bigint, retain_until timestamptz) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN next_position IS NULL AND retain_until = 'infinity';
+-- Locks the line of a context, if there is one, and claims a message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
+    declared @extschema@.sequence_type, context text, type text, key text, OUT instance @extschema@.sequence_instance, OUT is_claimed boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- If a failure has started a line while this waited for the claim, the inner block gives the claim back, and this begins again: locks
+    -- of instances come before claims.
+    LOOP
+        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        IF current_setting('transaction_isolation') = 'read committed' THEN
+            UPDATE @extschema@.sequence_instance i SET state = i.state
+            WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN'
+            RETURNING i.* INTO instance;
+        ELSE
+            -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
+            instance := @extschema@._inbox_lock_context(declared, context);
+        END IF;
+        BEGIN
+            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
+                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN');
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+END $$;
 
--- Arrival ordering: marks the first message in line as READY, if it waits. If the line is empty, later messages need not wait any
--- more: the instance ends, and housekeeping deletes it. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_move_line(instance bigint) RETURNS boolean
+-- Returns why a message has to wait, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint) RETURNS text
+LANGUAGE sql RETURN CASE
+    WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place THEN 'waits for an earlier message of its context'
+END;
+
+-- Returns the first message in line, if it waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    now   timestamptz := clock_timestamp();
-    first bigint := @extschema@._inbox_first_in_line(instance);
-    ready bigint[];
+    first bigint := @extschema@._inbox_first_in_line(declared, instance);
 BEGIN
-    IF first IS NULL THEN
-        -- Somebody may have asked for its id just now.
-        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = now + interval '1 hour'
-        WHERE i.id = instance;
-    ELSE
-        ready := ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
-        PERFORM @extschema@._inbox_mark_ready(instance, ready);
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
+END $$;
+
+-- An instance is complete when its line is empty.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN NOT @extschema@._inbox_stores(instance) OR @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
+END $$;
+
+-- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_retention() RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN interval '1 hour';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    first bigint := @extschema@._inbox_first_in_line(declared, instance);
+BEGIN
+    RETURN (
+        SELECT ARRAY['message ' || m.id] FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = first
+        LIMIT 1);
+END $$;
+
+-- When an operator closes an instance, its messages hold nothing back any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_dissolve_line(instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.sequence_instance_id = instance;
+END $$;
+
+-- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail() stores a plain
+-- message, for which no successor waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+BEGIN
+    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
+        RAISE WARNING USING
+            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
+            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
+            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(declared.name));
     END IF;
-    RETURN @extschema@._inbox_stores(instance, 'READY');
 END $$;

@@ -1,41 +1,22 @@
--- Ordering by release conditions.
+-- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
 -- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
 -- little difference, which it would with an array.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
-    part jsonb;
+    is_or boolean := jsonb_exists(condition, 'or');
+    part  jsonb;
 BEGIN
-    IF condition ? 'predecessor' THEN
-        RETURN passed ? (condition ->> 'predecessor');
+    IF jsonb_exists(condition, 'predecessor') THEN
+        RETURN jsonb_exists(passed, condition ->> 'predecessor');
     END IF;
     FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
-        IF @extschema@._inbox_condition_holds(part, passed) = (condition ? 'or') THEN
-            RETURN condition ? 'or';
+        IF @extschema@._inbox_condition_holds(part, passed) = is_or THEN
+            RETURN is_or;
         END IF;
     END LOOP;
-    RETURN condition ? 'and';
-END $$;
-
--- Of the given message types, returns those that do not block their successors in an instance any more.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_passed_types(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    passed text[];
-BEGIN
-    passed := @extschema@._inbox_processed_types(instance, types);
-    IF passed = types OR NOT @extschema@._inbox_stores(instance, 'FAILED') THEN
-        RETURN passed;
-    END IF;
-    -- With on_failure => 'skip', a failure that nothing will retry does not block either.
-    RETURN passed || ARRAY(
-        SELECT m.message_type
-        FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NULL
-          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
+    RETURN NOT is_or;
 END $$;
 
 -- Returns the predecessors that a message type still waits for in an instance, or NULL if its release condition holds.
@@ -56,6 +37,94 @@ BEGIN
     IF @extschema@._inbox_condition_holds(condition, keys) THEN
         RETURN NULL;
     END IF;
-    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT keys ? type);
+    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT jsonb_exists(keys, type));
 END $$;
-DROP FUNCTION IF EXISTS @extschema@._inbox_condition_holds(jsonb, text[]);
+
+-- With the option keepOrder, a failed message holds back others for as long as it is stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN 'keepOrder' = ANY ((declared).options);
+
+-- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(declared @extschema@.sequence_type, instance bigint, type text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_conditions_have_line(declared)
+        OR NOT declared.messages @> jsonb_build_array(jsonb_build_object('type', type, 'keepOrder', true))
+    THEN
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT min(m.id) FILTER (WHERE m.message_type = type)     -- as a WHERE clause, it could read all messages of the type
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
+          AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
+END $$;
+
+-- Returns why a message has to wait, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(declared @extschema@.sequence_type, instance bigint, type text, key text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    rule    @extschema@.sequence_message_type;
+    missing text[];
+    first   bigint;
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    missing := @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors);
+    IF missing IS NOT NULL THEN
+        RETURN 'waits for ' || array_to_string(missing, ', ');
+    END IF;
+    first := @extschema@._inbox_first_of_type(declared, instance, type);
+    IF first IS NOT NULL AND (first >= (@extschema@._inbox_find_message(type, key, false)).id) IS NOT TRUE THEN
+        RETURN 'waits for an earlier message of its type';
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Returns the waiting messages whose turn has come.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(declared @extschema@.sequence_type, instance bigint, is_recording boolean) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    waiting record;
+    first   bigint;
+    ready   bigint[] := '{}';
+BEGIN
+    FOR waiting IN
+        SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+        GROUP BY t.message_type
+    LOOP
+        CONTINUE WHEN NOT is_recording AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
+        first := @extschema@._inbox_first_of_type(declared, instance, waiting.message_type);
+        IF first IS NULL OR is_recording THEN
+            ready := ready || waiting.messages;
+        ELSIF first = ANY (waiting.messages) THEN
+            ready := ready || first;
+        END IF;
+    END LOOP;
+    RETURN ready;
+END $$;
+
+-- An instance is complete when all its required types have passed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.messages <> '[]' AND @extschema@._inbox_may_be_complete(instance, declared.name) AND NOT @extschema@._inbox_has_unfinished(instance)
+        AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+END $$;
+
+-- Returns what the waiting messages of these types wait for.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(declared @extschema@.sequence_type, instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rule   @extschema@.sequence_message_type;
+    causes text[];
+BEGIN
+    FOR rule IN SELECT t.* FROM @extschema@.sequence_message_type t WHERE t.message_type = ANY (types) LOOP
+        causes := causes || coalesce(
+            @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors),
+            ARRAY['message ' || @extschema@._inbox_first_of_type(declared, instance, rule.message_type)]);
+    END LOOP;
+    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause) WHERE c.cause IS NOT NULL);
+END $$;

@@ -1,153 +1,259 @@
--- Sequence instances, and the order of their messages.
+-- The questions that each ordering answers in its own file. Code above this file never asks which ordering a sequence has.
 
-DROP FUNCTION IF EXISTS @extschema@._inbox_lock_context(text, text, interval, text);
-
--- Decides what happens to a message that is received, or retried after a failure: process, buffered or rejected.
--- The last three arguments are its declaration. The caller has read them under a lock of the table sequence_instance, so
--- they cannot change until the transaction ends.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
-    instance @extschema@.sequence_instance, type text, key text, place bigint,
-    condition jsonb, predecessors text[], recording_until timestamptz, OUT decision text, OUT reason text)
+-- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is valid.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- Raises 40001 if the sequence was declared again after this transaction's snapshot.
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = instance.name FOR SHARE;
+    IF declared.ordering IS DISTINCT FROM 'position' THEN
+        RETURN NULL;
+    ELSIF (place BETWEEN 1 AND 9223372036854775806) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, place);
     END IF;
-    IF recording_until > clock_timestamp() THEN
-        reason := NULL;
-    ELSIF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
-        IF @extschema@._inbox_first_in_line(instance.id) < place THEN
-            reason := 'waits for an earlier message of its context';
+    RETURN place;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'position';
+
+-- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared);
+
+-- Prepares a locked instance for a message that will be stored in it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE declared.ordering WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance) ELSE instance END;
+END $$;
+
+-- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place first.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text, INOUT place bigint, is_new boolean,
+    OUT decision text, OUT reason text, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    CASE declared.ordering
+    WHEN 'arrival' THEN
+        IF instance.id IS NOT NULL THEN
+            place := CASE WHEN is_new THEN @extschema@._inbox_place_in_line(instance.id, @extschema@._inbox_find_message(type, key, false)) ELSE place END;
+            reason := @extschema@._inbox_arrival_blocker(declared, instance, place);
         END IF;
-    ELSIF instance.next_position IS NULL THEN
-        reason := 'waits for '
-            || array_to_string(@extschema@._inbox_missing_types(instance.id, condition, predecessors), ', ');
-    ELSE
-        reason := @extschema@._inbox_position_conflict(instance, type, key, place);
+    WHEN 'conditions' THEN
+        reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
+    WHEN 'position' THEN
+        instance := @extschema@._inbox_position_start(declared, instance, place);
+        reason := @extschema@._inbox_position_conflict(declared, instance, type, key, place);
         IF reason IS NOT NULL THEN
-            decision := 'rejected';
-            RETURN;
+            rejected_because := 'position_taken';
         ELSIF place > instance.next_position THEN
             reason := format('waits for position %s', instance.next_position);
         END IF;
-    END IF;
+    END CASE;
 
-    IF reason IS NULL THEN
+    IF reason IS NULL OR @extschema@._inbox_is_recording(declared) THEN
         decision := 'process';
+        reason := NULL;
+    ELSIF rejected_because IS NOT NULL THEN
+        decision := 'rejected';
     ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
         decision := 'rejected';
+        rejected_because := 'instance_ended';
         reason := format('the sequence instance has already ended, and the message %s', reason);
     ELSE
         decision := 'buffered';
     END IF;
 END $$;
 
--- Marks messages of an instance as READY, so that inbox_next() hands them out. Returns whether there are any. They have been due
--- for a century, so that a clock that is set back does not hide them. The first one still comes first.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instance bigint, messages bigint[]) RETURNS boolean
+-- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the decision duplicate.
+-- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
+    declared @extschema@.sequence_type, context text, type text, key text, given_place bigint, will_process boolean,
+    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
-    now timestamptz := clock_timestamp();
-    due timestamptz := now - interval '100 years';
+    line    record;
+    verdict record;
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET state = 'READY', rejected = false, next_attempt_at = due, state_changed_at = now
-    WHERE m.id = ANY (messages);
-    IF NOT FOUND THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_read_setting('notify')::boolean THEN
-        PERFORM pg_notify('sequential_inbox', instance::text);
-    END IF;
-    RETURN true;
-END $$;
-
--- Marks the waiting messages of an instance as READY if their turn has come. Returns whether there are any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_waiting(instance @extschema@.sequence_instance) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    now     timestamptz := clock_timestamp();
-    waiting record;
-    ready   bigint[] := '{}';
-BEGIN
-    IF instance.next_position IS NOT NULL THEN
-        ready := ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+    decision := 'duplicate';
+    IF declared.ordering = 'arrival' THEN
+        line := @extschema@._inbox_arrival_claim(declared, context, type, key);
+        IF NOT line.is_claimed THEN
+            RETURN;
+        END IF;
+        verdict := @extschema@._inbox_decide(declared, line.instance, type, key, NULL, true);
+    ELSIF @extschema@._inbox_is_claimed(declared, type, key) THEN     -- a duplicate needs no lock
+        RETURN;
     ELSE
-        FOR waiting IN
-            SELECT array_agg(m.id) AS messages, t.release_condition, t.predecessors, s.recording_until > now AS is_recording
-            FROM @extschema@.sequenced_message m
-            JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-            JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-            WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING'
-            GROUP BY t.message_type, s.name
-        LOOP
-            IF waiting.is_recording
-                OR @extschema@._inbox_missing_types(instance.id, waiting.release_condition, waiting.predecessors) IS NULL
-            THEN
-                ready := ready || waiting.messages;
-            END IF;
-        END LOOP;
-    END IF;
-    RETURN ready <> '{}' AND @extschema@._inbox_mark_ready(instance.id, ready);
-END $$;
-
--- An instance is complete when no message is left to process and all its required types have passed. With position
--- ordering, a final type must have passed instead.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(instance @extschema@.sequence_instance) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    retries bigint;
-    types   text[];
-    passed  text[];
-BEGIN
-    IF NOT @extschema@._inbox_stores(instance.id) THEN
-        NULL;     -- the usual case
-    ELSIF @extschema@._inbox_stores(instance.id, 'WAITING') OR @extschema@._inbox_stores(instance.id, 'READY') THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-        -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-        SELECT count(m.next_attempt_at) INTO retries
-        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED';
-        IF retries > 0 THEN
-            RETURN false;
+        IF @extschema@._inbox_has_line(declared) THEN
+            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        END IF;
+        verdict := @extschema@._inbox_decide(declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
+        IF NOT @extschema@._inbox_insert_claim(declared, type, key, (verdict.instance).id,
+            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
+        THEN
+            RETURN;
         END IF;
     END IF;
+    instance := verdict.instance;
+    place := verdict.place;
+    decision := verdict.decision;
+    reason := verdict.reason;
+    rejected_because := verdict.rejected_because;
+END $$;
 
-    SELECT s.required_types INTO types
-    FROM @extschema@.sequence_type s
-    WHERE s.name = instance.name AND s.messages <> '[]';
-    passed := @extschema@._inbox_passed_types(instance.id, types);
-    RETURN CASE WHEN instance.next_position IS NULL THEN passed @> types ELSE passed <> '{}' END;
+-- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, false);
+    first_context text;
+    here          @extschema@.sequence_instance;
+BEGIN
+    stored := known.id;
+    instance := known.sequence_instance_id;
+    IF declared.ordering = 'arrival' THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN';
+        released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
+        RETURN;
+    END IF;
+    instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
+    IF first_context IS DISTINCT FROM context THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+        instance := coalesce(instance, here.id);
+        IF declared.ordering = 'position' THEN
+            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
+        END IF;
+        reason := coalesce('the message was received in context "' || first_context || '"', reason);
+    END IF;
+    released := @extschema@._inbox_stores(instance, 'READY');
+END $$;
+
+-- Where a failure stands. "known" is the record that the message already has.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    OUT place bigint, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'position' THEN
+        SELECT p.* INTO place, rejected_because FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
+    ELSIF declared.ordering = 'arrival' THEN
+        place := @extschema@._inbox_place_in_line(instance.id, known);
+        IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
+            PERFORM @extschema@._inbox_reopen(declared, instance);
+        END IF;
+    END IF;
+END $$;
+
+-- Whether a rejected message can have its place after all, because nobody else has it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.ordering <> 'position'
+        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
+END $$;
+
+-- Which waiting messages are released.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean) RETURNS bigint[]
+LANGUAGE sql RETURN CASE (declared).ordering
+    WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
+    WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
+END;
+
+-- What inbox_check() says about such a message if it still waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN 'waits, although ' || CASE (declared).ordering
+    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed' WHEN 'position' THEN 'it is next'
+END;
+
+-- Whether an instance is complete.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE sql RETURN CASE (declared).ordering
+    WHEN 'arrival' THEN @extschema@._inbox_arrival_is_complete(declared, instance)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance)
+    WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
+END;
+
+-- How long a complete instance is kept.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END;
+
+-- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the search_path of
+-- its user, so this one sets its own.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name WHERE i.id = instance;
+    RETURN CASE declared.ordering
+        WHEN 'arrival' THEN @extschema@._inbox_arrival_waits_for(declared, instance)
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
+    END;
 END $$;
 
 -- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
 -- closes the instance if it is complete. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
-    instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now    timestamptz;
-    expiry timestamptz;
+    ready bigint[];
 BEGIN
-    IF @extschema@._inbox_has_line(instance.next_position, instance.retain_until) THEN
-        RETURN @extschema@._inbox_move_line(instance.id);
-    ELSIF instance.next_position IS NOT NULL THEN
-        instance := @extschema@._inbox_advance(instance, processed);
+    IF instance.id IS NULL THEN
+        RETURN false;
+    ELSIF declared.ordering = 'position' THEN
+        instance := @extschema@._inbox_advance(declared, instance, processed);
     END IF;
-    IF @extschema@._inbox_stores(instance.id, 'WAITING') AND @extschema@._inbox_release_waiting(instance)
-        OR @extschema@._inbox_stores(instance.id, 'READY')
-    THEN
-        RETURN true;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_may_be_complete(instance.id, instance.name)
-        AND @extschema@._inbox_is_complete(instance)
-    THEN
-        -- Its claims are kept for a retention from now on.
-        now := clock_timestamp();
-        SELECT now + s.retention INTO expiry FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-        UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
-        WHERE i.id = instance.id;
+    IF @extschema@._inbox_stores(instance.id, 'WAITING') THEN
+        ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
+        IF ready <> '{}' THEN
+            RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
+        END IF;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id) THEN
+        PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    RETURN false;
+    RETURN @extschema@._inbox_stores(instance.id, 'READY');
+END $$;
+
+-- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'arrival' AND NOT @extschema@._inbox_arrival_is_complete(declared, instance.id) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    END IF;
+    PERFORM @extschema@._inbox_release_successors(declared, instance);
+END $$;
+
+-- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    expiry  timestamptz := now + declared.retention;     -- a stream was to be kept for ever
+    waiting record;
+BEGIN
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
+    END LOOP;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended', last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+    IF declared.ordering = 'arrival' THEN
+        PERFORM @extschema@._inbox_dissolve_line(instance);
+    END IF;
+    UPDATE @extschema@.sequence_instance i SET
+        state = new_state, closed_at = now, closed_by_operator = by_operator,
+        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
+    WHERE i.id = instance;
 END $$;

@@ -1,4 +1,4 @@
--- Deletes old instances and dead letters.
+-- Housekeeping of instances and stored messages.
 
 -- Deletes the expired dead letters of plain consumers. Returns their number.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
@@ -19,6 +19,31 @@ BEGIN
     RETURN removed;
 END $$;
 
+-- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing back, and the
+-- error texts of skipped messages, which can contain personal data. Returns the number of changes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    ended_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    old          bigint[];
+BEGIN
+    old := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
+          AND (m.state = 'SKIPPED' OR (
+              SELECT m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
+                  SELECT FROM @extschema@.sequenced_message w WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_has_positions(s) AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+        ORDER BY m.state_changed_at
+        LIMIT batch_size
+        FOR UPDATE SKIP LOCKED);
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state = 'FAILED';
+    UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
+    RETURN cardinality(old);
+END $$;
+
 -- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
 -- a list, returns any of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
@@ -37,28 +62,23 @@ BEGIN
           AND (candidates IS NULL OR i.id = ANY (candidates))
           AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
           AND NOT EXISTS (
-              SELECT FROM @extschema@.sequential_inbox_idempotence c
+              SELECT FROM @extschema@._inbox_instance_claim c
               WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
               WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+                  m.state IN ('WAITING', 'READY', 'INCOMING') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
         LIMIT batch_size);
 END $$;
 
--- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. Such
--- instances also have claims of their own, which are kept for claim_retention. If a declaration gives a stream an end, its instances
--- get one, too. Returns the number of changes.
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. If a
+-- declaration gives a stream an end, its instances get one, too. Returns the number of changes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    now            timestamptz := clock_timestamp();
-    claimed_before timestamptz := now - @extschema@._inbox_read_setting('claim_retention')::interval;
-    ended          record;
-    type           text;
-    old            text[];
-    changes        bigint := 0;
-    count          bigint;
+    now     timestamptz := clock_timestamp();
+    ended   record;
+    changes bigint;
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
     WHERE i.id = ANY (ARRAY(
@@ -79,24 +99,61 @@ BEGIN
         UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
         changes := changes + 1;
     END LOOP;
-
-    FOR type IN
-        SELECT t.message_type FROM @extschema@.sequence_message_type t JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
-    LOOP
-        old := ARRAY(
-            SELECT c.idempotence_id
-            FROM (
-                SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
-                WHERE o.message_type = type
-                ORDER BY o.idempotence_id
-                LIMIT batch_size) AS c
-            WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
-                SELECT FROM @extschema@.sequenced_message m
-                WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL));
-        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = ANY (old);
-        GET DIAGNOSTICS count = ROW_COUNT;
-        changes := changes + count;
-    END LOOP;
     RETURN changes;
+END $$;
+
+-- Ends the instances whose retention is over.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(batch_size integer, OUT closed bigint, OUT expired bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    overdue record;
+BEGIN
+    closed := 0;
+    expired := 0;
+    -- An uncommitted claim locks its instance, so this skips the instance.
+    FOR overdue IN
+        SELECT i.id, i.name
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
+          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        LIMIT batch_size
+        FOR UPDATE OF i SKIP LOCKED
+    LOOP
+        DECLARE
+            declared @extschema@.sequence_type := @extschema@._inbox_declaration(overdue.name);
+        BEGIN
+            IF @extschema@._inbox_is_complete(declared, overdue.id) THEN
+                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
+                closed := closed + 1;
+            ELSE
+                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
+                expired := expired + 1;
+            END IF;
+        END;
+    END LOOP;
+END $$;
+
+-- Does one batch of each kind of work above. "more" says that one of them has a backlog.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    kept  bigint;
+    ended bigint[];
+BEGIN
+    -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
+    LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
+    kept := @extschema@._inbox_keep_streams(batch_size);
+    more := @extschema@._inbox_expire_stream_claims(batch_size);
+    SELECT e.* INTO closed, expired FROM @extschema@._inbox_end_overdue_instances(batch_size) AS e;
+
+    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
+    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
+    ended := @extschema@._inbox_removable_instances(ended, batch_size);     -- a message may have arrived before the lock
+    DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
+    GET DIAGNOSTICS removed = ROW_COUNT;
+
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size), @extschema@._inbox_remove_leftovers(batch_size))
+        >= batch_size OR more;
 END $$;

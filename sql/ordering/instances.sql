@@ -1,4 +1,4 @@
--- Sequence instances: finding, locking and ending them.
+-- Sequence instances: finding, locking and reopening them.
 
 -- Raises 23503, or 22004 for a NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
@@ -53,27 +53,35 @@ BEGIN
     RETURN instance;
 END $$;
 
+-- Returns the retain_until of an instance that is opened now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
+LANGUAGE sql RETURN CASE
+    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity' ELSE clock_timestamp() + (declared).retention
+END;
+
+-- Returns the next_position of a new instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'position' THEN 1 END;
+
 -- Locks the instance of a context, and creates it if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(
-    sequence text, ordering text, context text)
-RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
-    expiry         timestamptz;
-    first_position bigint := CASE ordering WHEN 'position' THEN 1 END;
-    instance       @extschema@.sequence_instance;
+    instance @extschema@.sequence_instance;
+    expiry   timestamptz;
+    first    bigint;
 BEGIN
     LOOP
         UPDATE @extschema@.sequence_instance i SET state = i.state
-        WHERE i.name = sequence AND i.context_id = context
+        WHERE i.name = declared.name AND i.context_id = context
         RETURNING i.* INTO instance;
         EXIT WHEN FOUND;
-        SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
-        FROM @extschema@.sequence_type s WHERE s.name = sequence;
+        expiry := @extschema@._inbox_instance_expiry(declared);
+        first := @extschema@._inbox_first_position(declared);
         -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
         -- because the new index has the key, too.
         INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-        VALUES (sequence, context, expiry, first_position)
+        VALUES (declared.name, context, expiry, first)
         ON CONFLICT DO NOTHING
         RETURNING i.* INTO instance;
         EXIT WHEN FOUND;
@@ -81,23 +89,58 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Opens a complete instance again, because one of its messages has to wait. It gets a whole retention for that.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(instance @extschema@.sequence_instance) RETURNS void
+-- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise, locks it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_busy_instance(sequence text, context text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance bigint;
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR NO KEY UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        SELECT i.id INTO instance FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another context,
+-- the instances of both are needed. The one with the lower id is locked first, so that two resends cannot deadlock.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+    new bigint;
+BEGIN
+    SELECT m.sequence_instance_id INTO old
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    IF FOUND THEN
+        SELECT i.id INTO new FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
+        PERFORM @extschema@._inbox_lock_instance(least(old, new)), @extschema@._inbox_lock_instance(old);
+    END IF;
+END $$;
+
+-- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry timestamptz;
 BEGIN
-    SELECT CASE WHEN @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN 'infinity' ELSE clock_timestamp() + s.retention END INTO expiry
-    FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    UPDATE @extschema@.sequence_instance i
-    SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
-    WHERE i.id = instance.id AND i.state <> 'OPEN';
+    IF instance.state <> 'OPEN' THEN
+        expiry := @extschema@._inbox_instance_expiry(declared);
+        UPDATE @extschema@.sequence_instance i
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
+        WHERE i.id = instance.id
+        RETURNING i.* INTO instance;
+    END IF;
+    RETURN instance;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+-- Closes locked instances that are complete.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(instances bigint[], retention interval) RETURNS void
 LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + retention;
 BEGIN
-    RAISE undefined_object USING
-        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
-        HINT = 'Declare its sequence with inbox_declare_sequence().';
+    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry WHERE i.id = ANY (instances);
 END $$;

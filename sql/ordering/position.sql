@@ -1,93 +1,4 @@
--- Ordering by position.
-
--- If processed_ahead contains a position, returns the last one of its run. The list has the first position of each run, and then the
--- last one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_run(processed_ahead bigint[], place bigint) RETURNS bigint
-LANGUAGE plpgsql IMMUTABLE AS $$
-BEGIN
-    RETURN (
-        SELECT max(r.last)
-        FROM generate_subscripts(processed_ahead, 1) AS n
-        CROSS JOIN LATERAL (SELECT greatest(processed_ahead[n], -processed_ahead[n + 1]) AS last) AS r
-        WHERE place BETWEEN processed_ahead[n] AND r.last);
-END $$;
-
--- Position ordering: returns why a message cannot have its position, or NULL if it can.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(instance @extschema@.sequence_instance, type text, key text, place bigint)
-RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz := clock_timestamp();
-    holder @extschema@.sequenced_message;
-BEGIN
-    IF EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = instance.name AND s.recording_until > now) THEN
-        RETURN NULL;
-    END IF;
-
-    SELECT m.* INTO holder
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
-      AND m.position = place AND NOT m.rejected     -- with all states, the index finds the position
-    ORDER BY m.message_type = type AND m.idempotence_id = key DESC
-    LIMIT 1;
-    IF holder.message_type = type AND holder.idempotence_id = key THEN
-        RETURN NULL;
-    ELSIF holder.id IS NOT NULL OR @extschema@._inbox_end_of_run(instance.processed_ahead, place) IS NOT NULL THEN
-        RETURN format('position %s is taken by another message', place);
-    ELSIF place < instance.next_position THEN
-        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
-    END IF;
-    RETURN NULL;
-END $$;
-
--- Position ordering: moves next_position past the position that was just processed, and past all finished positions
--- that follow it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(instance @extschema@.sequence_instance, processed bigint)
-RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    now      timestamptz := clock_timestamp();
-    declared @extschema@.sequence_type;
-    next     bigint := instance.next_position;
-    ahead    bigint[] := instance.processed_ahead;
-    last     bigint;
-BEGIN
-    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
-    IF declared.recording_until > now THEN
-        -- While a sequence is only recorded, its positions may start anywhere, and no message waits.
-        SELECT greatest(next, processed, max(m.position)) INTO next
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
-    END IF;
-
-    IF 1 - processed = ANY (ahead) THEN
-        ahead := array_replace(ahead, 1 - processed, -processed);     -- the run before it gets longer
-    ELSIF processed >= next THEN
-        ahead := ahead || ARRAY[processed, -processed];
-    END IF;
-    LOOP
-        last := @extschema@._inbox_end_of_run(ahead, next);
-        IF last IS NOT NULL THEN
-            next := last;
-        ELSE
-            EXIT WHEN NOT EXISTS (
-                SELECT FROM @extschema@.sequenced_message m
-                WHERE m.sequence_instance_id = instance.id AND m.state = 'SKIPPED' AND m.position = next)
-                AND (declared.on_failure = 'block' OR NOT EXISTS (
-                    SELECT FROM @extschema@.sequenced_message m
-                    WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED' AND m.position = next
-                      AND m.next_attempt_at IS NULL AND NOT m.rejected));
-        END IF;
-        EXIT WHEN next = 9223372036854775807;
-        next := next + 1;
-    END LOOP;
-
-    ahead := ARRAY(SELECT place FROM unnest(ahead) AS place WHERE abs(place) > next);
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = ahead
-    WHERE i.id = instance.id
-    RETURNING i.* INTO instance;
-    RETURN instance;
-END $$;
+-- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
 -- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
 -- able to pass each position.
@@ -110,4 +21,167 @@ BEGIN
             format('Sequence "%s" is ordered by position.', sequence),
             'Pass 1, 2, 3 ... for the messages of a sequence instance.');
     END IF;
+END $$;
+
+-- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last one with
+-- a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decode_ranges(processed_ahead bigint[]) RETURNS int8multirange
+LANGUAGE sql IMMUTABLE RETURN (
+    SELECT coalesce(range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
+    FROM generate_subscripts(processed_ahead, 1) AS n
+    WHERE processed_ahead[n] BETWEEN 1 AND 9223372036854775806);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
+
+-- With the option startAnywhere, a context starts at the first position that it sees.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+        PERFORM FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
+        LIMIT 1;
+        IF NOT FOUND THEN
+            UPDATE @extschema@.sequence_instance i SET next_position = place WHERE i.id = instance.id RETURNING i.* INTO instance;
+        END IF;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Returns why a message cannot have its position, or NULL if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_own boolean;
+BEGIN
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT bool_or(m.message_type = type AND m.idempotence_id = key) INTO is_own
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
+      AND m.position = place AND NOT m.rejected;     -- with the states, the index finds the position
+    IF is_own THEN
+        RETURN NULL;
+    ELSIF NOT is_own OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place THEN
+        RETURN format('position %s is taken by another message', place);
+    ELSIF place < instance.next_position THEN
+        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a position
+-- until it is resent, unless an operator has forced it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    OUT place bigint, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    place := coalesce(message.position, known.position);
+    IF place IS NULL THEN
+        rejected_because := CASE WHEN known.rejected IS NOT FALSE THEN 'position_unknown' END;
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_position(instance.name, place);
+    instance := @extschema@._inbox_position_start(declared, instance, place);
+    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place) IS NOT NULL THEN
+        rejected_because := 'position_taken';
+    END IF;
+END $$;
+
+-- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real duplicate would have its
+-- position there. Otherwise, two messages have one id, and the context would wait for ever.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, context text, first_context text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_recording(declared)
+        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+    THEN
+        RETURN NULL;
+    ELSIF first_context IS NOT NULL OR instance.id IS NULL OR instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type), @extschema@._inbox_shorten(message.idempotence_id)),
+            format('One was received in %s, the other one has position %s in context "%s".',
+                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'), message.position, @extschema@._inbox_shorten(context)),
+            'Use ids that are unique for each message type.');
+    END IF;
+    RETURN format('a message with this id was received, but not at position %s', message.position);
+END $$;
+
+-- Moves next_position past the position that was just processed, and past all finished positions that follow it. A rejected
+-- message finishes none: its position may belong to another one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    next  bigint := instance.next_position;
+    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
+BEGIN
+    IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
+        SELECT greatest(next, processed, max(m.position)) INTO next
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
+    END IF;
+    IF processed < 9223372036854775807 THEN
+        ahead := ahead + multirange(int8range(processed, processed, '[]'));
+    END IF;
+    LOOP
+        next := lower(multirange(int8range(next, NULL)) - ahead);
+        EXIT WHEN next = 9223372036854775807 OR NOT EXISTS (
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next AND NOT m.rejected
+              AND (m.state = 'SKIPPED' OR declared.on_failure = 'skip' AND m.next_attempt_at IS NULL));
+        next := next + 1;
+    END LOOP;
+
+    ahead := ahead * multirange(int8range(next, NULL));
+    instance.next_position := next;
+    instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead WHERE i.id = instance.id;
+    RETURN instance;
+END $$;
+
+-- Returns the waiting messages whose turn has come.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+END $$;
+
+-- An instance is complete when one of its final types has passed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.required_types <> '{}' AND NOT @extschema@._inbox_has_unfinished(instance)
+        AND @extschema@._inbox_passed_types(instance, declared.required_types) <> '{}';
+END $$;
+
+-- Returns what waiting messages wait for. It reads no table, so views call it directly.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_waits_for(next_position bigint) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN next_position IS NOT NULL THEN ARRAY['position ' || next_position::text] END;
+
+-- Returns the first position that is not missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    stored bigint;
+BEGIN
+    IF declared.ordering <> 'position' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" is not ordered by position', instance.name),
+            'Only positions can have gaps.', 'Use inbox_force() or inbox_skip() for single messages.');
+    END IF;
+    SELECT min(m.position) INTO stored
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
+    RETURN least(stored, lower(@extschema@._inbox_decode_ranges(instance.processed_ahead)));
 END $$;

@@ -21,6 +21,6 @@ BEGIN
 END $$;
 
 -- Releases messages that do not have to wait by the rules of this version.
-SELECT @extschema@._inbox_release_successors(i)
+SELECT @extschema@._inbox_release_successors(@extschema@._inbox_declaration(i.name), i)
 FROM @extschema@.sequence_instance i
 WHERE i.id IN (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m);

@@ -31,8 +31,10 @@ SELECT id2, attributes FROM inbox_claims WHERE id1 = 'packer' ORDER BY id2 COLLA
 BEGIN ISOLATION LEVEL REPEATABLE READ;
 SELECT inbox_claim('packer', 'plain'), inbox_claim_batch('packer', '{released,newer}');
 COMMIT;
--- A packed claim does not tell whether it belongs to this sequence.
+-- A packed claim still counts under another ordering.
 SELECT inbox_declare_sequence('customer', messages => '[{"type": "customer"}]', ordering => 'conditions');
+SELECT decision FROM inbox_receive('customer', 'event', 'context');
+SELECT inbox_declare_sequence('customer', ordering => 'arrival');
 
 -- A claim that was given back does not count, also after its run was merged. A new one does.
 SELECT inbox_release('packer', 'released'), inbox_release('packer', 'released'), inbox_release('packer', 'annotated'),

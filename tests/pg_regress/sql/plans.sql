@@ -47,6 +47,7 @@ CREATE FUNCTION slow_calls(contexts int4range) RETURNS TABLE (call text, pages i
 $body$;
 -- The tables are empty at first. Then they are filled: 60,000 instances with a claim each, and 100,000 claims of a plain
 -- consumer.
+SELECT FROM inbox_housekeeping();
 SELECT * FROM slow_calls('[1,9]');
 INSERT INTO sequence_instance (name, context_id, state, retain_until, next_position)
     SELECT name, n, CASE WHEN n <= 5000 THEN 'OPEN' ELSE 'CLOSED' END, now() + '1 year', CASE name WHEN 'numbers' THEN 9 END

@@ -19,7 +19,7 @@ SELECT decision, sequence_instance_id, released FROM inbox_receive('customer', '
 SELECT decision, sequence_instance_id, released FROM inbox_receive('customer', 'm1', 'c7');
 SELECT count(*) FROM sequence_instance WHERE name = 'customer';
 SELECT kind, state, sequence_instance_id FROM inbox_lookup('customer', 'm1');
--- A plain consumer of the same name has claims of its own. Its failures could not be told apart.
+-- A plain consumer of the same name has claims of its own. A failure without its claim may have lost its context.
 SELECT inbox_claim('customer', 'm1'), inbox_claim('customer', 'm9');
 SELECT inbox_release('customer', 'm1'), inbox_release('customer', 'm9');
 SELECT * FROM error_of($$SELECT inbox_fail('customer', 'm2')$$);
@@ -77,10 +77,11 @@ SELECT handed_out();
 SELECT decision FROM inbox_receive('lax', 'l4', 'l');
 SELECT inbox_retry(id) FROM inbox_messages WHERE idempotence_id = 'l1';
 SELECT idempotence_id, attempts FROM inbox_next(consumers => '{lax}');
--- Other orderings do not know what this one remembers.
+-- Another ordering still knows the messages.
 SELECT inbox_declare_sequence('changed', ordering => 'arrival');
 SELECT decision FROM inbox_receive('changed', 'm', 'c');
-SELECT * FROM error_of($$SELECT inbox_declare_sequence('changed', messages => '[{"type": "changed"}]')$$);
+SELECT inbox_declare_sequence('changed', messages => '[{"type": "changed"}]');
+SELECT decision FROM inbox_receive('changed', 'm', 'c');
 
 -- Positions without a final type never expire, and are not stored with their instance. An unknown message at a position that has
 -- passed becomes a dead letter.

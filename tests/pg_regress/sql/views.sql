@@ -69,8 +69,9 @@ UPDATE sequential_inbox_idempotence SET processed_at = CASE idempotence_id WHEN 
 DELETE FROM sequential_inbox_idempotence WHERE (message_type, idempotence_id) = ('v3', '6');
 UPDATE sequential_inbox_idempotence SET sequence_instance_id = :a WHERE (message_type, idempotence_id) = ('v3', '7');
 UPDATE sequenced_message SET state = 'READY' WHERE (message_type, idempotence_id) = ('v3', '8');
-UPDATE sequenced_message SET position = 1 WHERE (message_type, idempotence_id) = ('v3', '9');
-UPDATE sequence_instance SET state = 'CLOSED', next_position = 1 WHERE context_id = 'c' AND name = 'views';
+SELECT inbox_declare_sequence('v_numbers', ordering => 'position'), (inbox_receive('v_numbers', '2', 'c', "position" => 2)).decision;
+UPDATE sequence_instance SET next_position = 2 WHERE name = 'v_numbers';
+UPDATE sequence_instance SET state = 'CLOSED' WHERE context_id = 'c' AND name = 'views';
 INSERT INTO sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
     SELECT type, 'c', i.id, now() FROM sequence_instance i, unnest('{v1,v2}'::text[]) AS type WHERE context_id = 'c' AND name = 'views';
 SELECT problem, message_type, idempotence_id FROM inbox_check() ORDER BY message_type, idempotence_id, problem;

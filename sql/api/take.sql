@@ -1,0 +1,196 @@
+-- The consumer protocol: inbox_take(), inbox_put() and inbox_record_failure(). poll.sql redelivers what they store.
+
+-- Counts decisions as inbox_claim() and inbox_receive() do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(is_plain boolean, type text, decision text, messages bigint DEFAULT 1) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, type,
+        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    turn     record;
+    decision text := 'duplicate';
+BEGIN
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed THEN
+            RETURN (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL;
+        END IF;
+    ELSIF screened.is_new AND context IS NULL THEN
+        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, message.idempotence_id) THEN
+            PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+            decision := 'process';
+        END IF;
+    ELSIF screened.is_new THEN
+        decision := @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'take');
+    END IF;
+    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN decision = 'process';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+BEGIN
+    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(declared, consumer, context, @extschema@._inbox_delivery(
+        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers)));
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored for later';
+
+-- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the next transaction that
+-- has the lock gives it its place. Only the resend of a failed message waits, because it already has a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    busy     bigint;
+    decision text := 'duplicate';
+BEGIN
+    IF screened.is_new AND context IS NOT NULL AND NOT @extschema@._inbox_is_stored(message.message_type, message.idempotence_id) THEN
+        busy := @extschema@._inbox_busy_instance(consumer, context);
+    END IF;
+    IF screened.is_new AND (context IS NULL OR busy IS NOT NULL) THEN
+        IF @extschema@._inbox_claim_delivery(CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id) THEN
+            message.sequence_instance_id := busy;
+            message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
+            PERFORM @extschema@._inbox_store_message(message);
+            decision := 'buffered';
+        END IF;
+    ELSIF screened.is_new THEN
+        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'put'), 'process', 'buffered');
+    END IF;
+    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN decision <> 'duplicate';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+BEGIN
+    RETURN @extschema@._inbox_put(declared, consumer, context, @extschema@._inbox_delivery(
+        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers));
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'stores a message for workers that call inbox_poll(); false: it is a duplicate';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_count('max_attempts', max_attempts), @extschema@._inbox_check_text('backoff', backoff::text, 1000), @extschema@._inbox_check_delay('backoff', backoff);
+END $$;
+
+-- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter keeps messages that
+-- have failed together from being retried together.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval) RETURNS interval
+LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
+    make_interval(secs => (1 - random() / 2) * greatest(
+        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40), 3600)))
+END;
+
+-- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
+    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    error text, max_attempts integer, backoff interval, is_conflict boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    known @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, instance.id IS NULL);
+    delay interval := CASE
+        WHEN is_conflict THEN least(backoff, '100 ms') * random()
+        ELSE @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
+    END;
+BEGIN
+    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(home, instance, message, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
+    RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
+END $$;
+
+-- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes a plain message,
+-- which holds nothing back, if need be with a substitute id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    claim_names text[], has_key boolean, problem text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    home     @extschema@.sequence_type;
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
+    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(message.payload), 0)::bigint
+        + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456, 'bytes');
+    message.invalid := jsonb_build_object('consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
+    IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id) AND NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
+        message.message_type := consumer;
+        claim_names := consumer || array_remove(claim_names, consumer);
+    ELSIF NOT has_key THEN
+        message.idempotence_id := @extschema@._inbox_substitute_id(context, message);
+        message.message_type := consumer;
+        claim_names := ARRAY[consumer];
+    ELSIF context IS NOT NULL THEN
+        home := declared;
+        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
+        message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
+    END IF;
+    IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
+        RETURN @extschema@._inbox_fail_claimed(home, instance, message, problem, 1, '0', false);
+    END IF;
+    RETURN 'ignored';
+END $$;
+
+-- It takes the steps of inbox_take(), so only a message that could run now can fail. One that has to wait is stored.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, true);
+    is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
+    turn        record;
+    stored      @extschema@.sequenced_message;
+BEGIN
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed THEN
+            stored := @extschema@._inbox_without_content(turn.message);
+            IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
+                stored.payload := message.payload;
+                stored.is_tombstone := message.is_tombstone;
+            END IF;
+            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, error, max_attempts, backoff, is_conflict);
+        END IF;
+    ELSIF screened.is_new AND screened.problem IS NOT NULL THEN
+        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, screened.claim_names, screened.has_key, screened.problem);
+    ELSIF screened.is_new AND context IS NULL THEN
+        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
+            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, error, max_attempts, backoff, is_conflict);
+        END IF;
+    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'fail') = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, error, max_attempts, backoff, is_conflict);
+    END IF;
+    RETURN 'ignored';
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'stores a message whose transaction has failed: retry, dead_letter, or ignored if it is processed or could not run now';

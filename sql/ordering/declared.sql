@@ -1,0 +1,71 @@
+-- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE undefined_object USING
+        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
+        HINT = 'Declare its sequence with inbox_declare_sequence().';
+END $$;
+
+-- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On Citus,
+-- LOCK TABLE would involve all nodes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+END $$;
+
+-- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration(sequence text) RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    IF sequence IS NULL THEN
+        RETURN NULL;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence FOR SHARE;
+    END IF;
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence;
+    RETURN declared;
+END $$;
+
+-- Whether a stream is declared without types. All its messages then have its name as their type.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+RETURN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
+    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true);
+
+-- Returns the sequence of a message type, or NULL if the type is not declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    sequence text;
+BEGIN
+    SELECT t.sequence_name INTO sequence FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    IF NOT FOUND THEN
+        SELECT s.name INTO sequence FROM @extschema@.sequence_type s WHERE s.name = type AND @extschema@._inbox_is_untyped(s);
+    END IF;
+    RETURN sequence;
+END $$;
+
+-- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it. Returns whether
+-- the type is declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_type(sequence text, type text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    owner text := @extschema@._inbox_sequence_of(type);
+BEGIN
+    IF owner <> sequence THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(sequence)),
+            format('It belongs to sequence "%s".', @extschema@._inbox_shorten(owner)),
+            'Pass the sequence of this type, or give each sequence its own type names.');
+    END IF;
+    RETURN owner IS NOT NULL;
+END $$;
+
+-- While a sequence is only recorded, no message waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_recording(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql RETURN coalesce((declared).recording_until > clock_timestamp(), false);
