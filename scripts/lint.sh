@@ -4,7 +4,7 @@
 #     scripts/lint.sh format    format of the Rust code
 #     scripts/lint.sh clippy    compiler and clippy
 #     scripts/lint.sh doc       documentation of the Rust code
-#     scripts/lint.sh scripts   shell, Python with its types, and JavaScript
+#     scripts/lint.sh scripts   shell, Python, TypeScript, JavaScript and Java, with their types
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
@@ -24,21 +24,19 @@ doc)
     cargo doc --no-deps "${other_crates[@]}"
     ;;
 scripts)
-    . scripts/lib/packages.sh
+    # shellcheck source=scripts/lib/examples.sh
+    . scripts/lib/examples.sh
     need_command shellcheck shellcheck
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
-    need_npm
-    tools=$target/lint
-    if [ ! -x "$tools/node_modules/.bin/oxlint" ]; then
-        rm -rf "$tools"
-        make_venv "$tools"
-        "$tools/bin/pip" install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0 'psycopg>=3.1,<4'
-        npm install --silent --no-audit --no-fund --prefix "$tools" oxlint@1.98.0
-    fi
-    # A consumer goes on after any error.
-    "$tools/bin/ruff" check --quiet --no-cache --ignore BLE001 examples scripts
-    "$tools/bin/mypy" --strict --cache-dir "$tools/mypy" --python-executable "$tools/bin/python" examples/python/*.py scripts/*/*.py
-    "$tools/node_modules/.bin/oxlint" --deny-warnings examples console
+    install_python_libraries
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3
+    "$venv/bin/ruff" check --quiet --no-cache examples scripts tests
+    "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" examples/python/*.py "$drivers"/*.py scripts/*/*.py
+    build_java
+    build_typescript
+    oxlint=$target/lint/node_modules/.bin/oxlint
+    [ -x "$oxlint" ] || npm install --silent --no-audit --no-fund --prefix "$target/lint" oxlint@1.98.0
+    "$oxlint" --deny-warnings examples console tests
     ;;
 *) fail "expected format, clippy, doc or scripts, not '${1:-}'" ;;
 esac

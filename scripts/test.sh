@@ -76,8 +76,7 @@ other_checks() {
     INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
     suite "examples" scripts/examples.sh
-    INBOX_SQL=client/inbox.sql suite "examples with inbox.sql" scripts/examples.sh
-    EXAMPLES=tests/programs/0.3.0 suite "programs for version 0.3.0" scripts/examples.sh rust python
+    suite "programs for version 0.3.0" scripts/check/programs.sh
     scripts/assemble.sh sql/standalone/installer.sql >"$logs/inbox.sql"
     run "make inbox.sql has nothing to do" diff "$logs/inbox.sql" client/inbox.sql
     run "released scripts and symbols" scripts/check/released.sh

@@ -1,39 +1,47 @@
--- Declares the sequences, loads the stream into the table topic, and processes it. If the connection is lost, psql ends.
--- Then run this again:
+-- A consumer in PL/pgSQL. Both procedures commit, so call them outside a transaction block:
 --
---     until psql --dbname=DATABASE --username=inbox_example --file=examples/sql/consumer.sql; do
---         sleep 1
---     done
---
--- Run it in the folder examples/.
+--     CALL process(('billing', 'evt-1', 'customer-7', convert_to('{"amount": 10}', 'UTF8'), NULL, NULL));
+--     CALL drain('billing');
 
-\set ON_ERROR_STOP 1
+CREATE TYPE message AS (consumer text, id text, context text, payload bytea, type text, "position" bigint);
 
-\pset format unaligned
-\pset tuples_only on
+-- Your handler.
+CREATE PROCEDURE handle(m message) LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO ledger (message_id, context, payload) VALUES (m.id, m.context, m.payload);
+END $$;
 
--- A service can do this at each start. An unchanged declaration writes nothing and blocks nobody.
---
--- An order is paid and packed after it was placed, and shipped after both.
-SELECT inbox_declare_sequence('orders', '30 days', '[
-    {"type": "order.placed"},
-    {"type": "order.paid",      "releaseCondition": {"predecessor": "order.placed"}},
-    {"type": "order.packed",    "releaseCondition": {"predecessor": "order.placed"}},
-    {"type": "order.shipped",   "releaseCondition": {"and": [
-        {"predecessor": "order.paid"}, {"predecessor": "order.packed"}]}},
-    {"type": "order.commented", "optional": true}]') \gset
+-- Acknowledge the message if this returns. If it raises, repeat it before the next message.
+CREATE PROCEDURE process(m message) LANGUAGE plpgsql AS $$
+BEGIN
+    BEGIN
+        IF inbox.inbox_take(m.consumer, m.id, m.context, m.payload, type => m.type, "position" => m.position) THEN
+            CALL handle(m);
+            SET CONSTRAINTS ALL IMMEDIATE;      -- PL/pgSQL cannot catch an error at COMMIT
+            PERFORM inbox.inbox_done();
+        END IF;
+    EXCEPTION WHEN OTHERS OR assert_failure THEN
+        ROLLBACK;
+        PERFORM inbox.inbox_record_failure(m.consumer, m.id, m.context, m.payload, type => m.type, "position" => m.position,
+            error => SQLERRM, sqlstate => SQLSTATE);
+    END;
+    COMMIT;
+END $$;
 
--- The entries of an account have positions: 1, 2, 3 …
-SELECT inbox_declare_sequence('accounts', '90 days', '[
-    {"type": "account.entry"},
-    {"type": "account.closed", "final": true}]', ordering => 'position') \gset
-
-SELECT NOT EXISTS (SELECT FROM topic) AS is_empty \gset
-\if :is_empty
-\copy topic (consumer, message_type, message_id, context_id, position_in_context, payload) from 'stream.csv' with (format csv, header)
-\endif
-
--- It commits after each message. So do not call it in a transaction.
-CALL consume();
-
-SELECT outcome, count(*) FROM topic GROUP BY outcome;
+-- Processes stored messages until none is due. Call it every second, for example with pg_cron.
+CREATE PROCEDURE drain(consumer text) LANGUAGE plpgsql AS $$
+DECLARE
+    due message[];
+    m   message;
+BEGIN
+    LOOP
+        due := ARRAY(
+            SELECT (consumer, p.id, p.context, p.payload, p.type, p.position)::message
+            FROM inbox.inbox_poll(consumer, max_messages => 10) AS p);
+        COMMIT;     -- the lease must survive a crash of the handler
+        EXIT WHEN cardinality(due) = 0;
+        FOREACH m IN ARRAY due LOOP
+            CALL process(m);
+        END LOOP;
+    END LOOP;
+END $$;

@@ -1,0 +1,39 @@
+# Sourced, after common.sh, by scripts that run or check the examples. Their libraries come from PyPI, npm and Debian.
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # common.sh sets these
+
+. scripts/lib/packages.sh
+
+export EXAMPLES_BUILD=$target/examples
+drivers=tests/conformance/drivers
+venv=$EXAMPLES_BUILD/python
+
+install_python_libraries() {
+    local wanted=examples/python/requirements.txt
+    cmp -s "$wanted" "$venv/requirements.txt" && return
+    rm -rf "$venv"
+    make_venv "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement "$wanted"
+    cp "$wanted" "$venv/"
+}
+
+# Checks the types too.
+build_typescript() (
+    need_npm
+    mkdir -p "$EXAMPLES_BUILD/typescript"
+    cp examples/typescript/{consumer.ts,package.json,tsconfig.json} "$drivers/driver.ts" "$EXAMPLES_BUILD/typescript"
+    cd "$EXAMPLES_BUILD/typescript" || exit
+    cmp -s package.json installed.json || npm install --loglevel=error --no-audit --no-fund
+    cp package.json installed.json
+    node_modules/.bin/tsc
+)
+
+# Warnings are errors, except those about optional jars that Debian's manifests name.
+build_java() {
+    local jars=/usr/share/java
+    need_command javac default-jdk-headless
+    [ -f $jars/postgresql.jar ] && [ -f $jars/HikariCP.jar ] && [ -f $jars/slf4j-api.jar ] ||
+        need_package "JDBC with HikariCP" libpostgresql-jdbc-java libhikaricp-java libslf4j-java
+    export CLASSPATH=$EXAMPLES_BUILD/java:$jars/postgresql.jar:$jars/HikariCP.jar:$jars/slf4j-api.jar:$jars/slf4j-nop.jar
+    javac -encoding UTF-8 -Xlint:all,-path -Werror -d "$EXAMPLES_BUILD/java" examples/java/Consumer.java "$drivers/Driver.java"
+}

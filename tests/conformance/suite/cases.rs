@@ -1,0 +1,254 @@
+//! The cases. Each message must have exactly one effect, in order, or be a visible dead letter.
+
+use std::{mem, thread};
+
+use inbox_test_support::wait_for;
+
+use crate::{
+    driver::Example,
+    message::{CONSUMERS, Message, steps},
+    run::{MAX_ATTEMPTS, Run},
+};
+
+/// Runs cases for each of these consumers. They share a process, whose start costs more than a case.
+macro_rules! check {
+    ($run:ident, $consumers:expr, $($case:ident),*) => {$(
+        for consumer in $consumers {
+            println!("{}, {consumer}", stringify!($case));
+            $case($run, consumer);
+            assert_eq!($run.interruptions, 0, "the example has failed or died");
+            assert_eq!($run.value::<i64>("SELECT count(*) FROM inbox.inbox_messages"), 0, "messages are left");
+        }
+    )*};
+}
+
+pub fn all(run: &mut Run) {
+    check!(
+        run,
+        CONSUMERS,
+        duplicates,
+        handler_fails_once,
+        handler_always_fails
+    );
+    check!(
+        run,
+        CONSUMERS,
+        serialization_failure,
+        autocommit,
+        invalid_messages
+    );
+    check!(run, ["position", "conditions"], reversed_order);
+    check!(
+        run,
+        ["plain", "arrival"],
+        payloads,
+        nul_characters,
+        another_service
+    );
+    check!(run, ["plain", "arrival"], killed_connection, unknown_commit);
+    check!(
+        run,
+        ["arrival"],
+        killed_process,
+        stored_message_kills_its_process
+    );
+}
+
+fn duplicates(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "duplicates");
+    run.deliver(&[0, 0, 1, 0, 2, 1].map(|step| messages[step].clone()));
+    run.expect(consumer, &messages);
+    run.deliver(&messages);
+    run.expect(consumer, &[]);
+}
+
+fn reversed_order(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "reversed");
+    run.deliver(&[2, 1, 2].map(|step| messages[step].clone()));
+    run.expect(consumer, &[]);
+    run.plan(&messages[1], "raise", 1);
+    run.deliver(&messages[..1]);
+    run.expect(consumer, &messages);
+}
+
+/// Nothing is delivered twice here, because that would hide a lost message.
+fn recover(run: &mut Run, consumer: &str, fault: &str, expected_calls: i32) {
+    println!("  {fault}");
+    let messages = steps(consumer, fault);
+    run.plan(&messages[0], fault, 1);
+    run.deliver(&messages);
+    run.expect(consumer, &messages);
+    assert_eq!(run.calls(), expected_calls);
+}
+
+fn handler_fails_once(run: &mut Run, consumer: &str) {
+    for fault in ["raise", "sql_error", "deferred", "commit", "rollback"] {
+        recover(run, consumer, fault, 2);
+    }
+    // PL/pgSQL can only catch an error with a savepoint, which keeps the transaction alive.
+    let calls = if run.example == Example::Sql { 1 } else { 2 };
+    recover(run, consumer, "swallow", calls);
+}
+
+fn handler_always_fails(run: &mut Run, consumer: &str) {
+    let (messages, healthy) = (steps(consumer, "poison"), steps(consumer, "healthy"));
+    let (held_back, free) = messages.split_at(if consumer == "plain" { 1 } else { 3 });
+    run.plan(&messages[0], "raise", MAX_ATTEMPTS);
+    run.deliver(&messages);
+    run.deliver(&healthy);
+    run.expect(consumer, &[free, &healthy].concat());
+    run.deliver(&messages);
+    run.expect(consumer, &[]);
+    assert_eq!(run.calls(), MAX_ATTEMPTS);
+    run.resolve_dead_letter(&messages[0], "the handler failed", "inbox_retry");
+    run.expect(consumer, held_back);
+}
+
+/// It uses up the last attempt unless the example passes its SQLSTATE.
+fn serialization_failure(run: &mut Run, consumer: &str) {
+    run.store_with_one_attempt_left(&steps(consumer, "serialization")[0]);
+    recover(run, consumer, "serialization", 2);
+}
+
+fn autocommit(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "autocommit");
+    let answer = run.driver.ask("autocommit", &messages[0]).unwrap();
+    assert!(
+        answer.starts_with("error") && answer.contains("inbox_done"),
+        "{answer}"
+    );
+    run.deliver(&messages);
+    run.expect(consumer, &messages);
+}
+
+fn invalid_messages(run: &mut Run, consumer: &str) {
+    type Damage = fn(&mut Message);
+    let damages: [(&[&str], &str, Damage); 7] = [
+        (&CONSUMERS, "id must not be", |it| it.id = None),
+        (&CONSUMERS, "id must not be", |it| {
+            it.id = Some(String::new())
+        }),
+        (&CONSUMERS, "too long", |it| it.id = Some("i".repeat(3000))),
+        (&CONSUMERS[1..], "too long", |it| {
+            it.context = Some("c".repeat(3000))
+        }),
+        (&["position"], "position", |it| it.position = Some(0)),
+        (&["position"], "position", |it| it.position = None),
+        (&["conditions"], "undeclared.type", |it| {
+            it.kind = Some("undeclared.type".into())
+        }),
+    ];
+    for (number, (consumers, reason, damage)) in damages.iter().enumerate() {
+        if consumers.contains(&consumer) {
+            let [mut invalid, ..] = steps(consumer, &format!("invalid-{number}"));
+            let [valid, ..] = steps(consumer, &format!("valid-{number}"));
+            damage(&mut invalid);
+            run.deliver(&[invalid.clone(), invalid.clone(), valid.clone()]);
+            run.expect(consumer, &[valid]);
+            run.resolve_dead_letter(&invalid, reason, "inbox_skip");
+        }
+    }
+}
+
+/// Each payload passes through the inbox's table: after a failure, and behind one.
+fn payloads(run: &mut Run, consumer: &str) {
+    let text = r#"{"path": "C:\\new\x41\101", "name": "Zoë 'Пётр' 🙂 %s $1 :id ?"}"#;
+    let mut payloads = vec![
+        Some((0..=255).collect()),
+        Some(text.into()),
+        Some(br"\x41".into()),
+        Some(vec![]),
+    ];
+    // NATS has no tombstones.
+    if run.example != Example::Nats {
+        payloads.push(None);
+    }
+    for (number, payload) in payloads.iter().enumerate() {
+        let mut messages = steps(consumer, &format!("payload-{number}"));
+        messages
+            .iter_mut()
+            .for_each(|it| it.payload.clone_from(payload));
+        run.plan(&messages[1], "raise", 1);
+        run.deliver(&messages);
+        run.expect(consumer, &messages);
+    }
+}
+
+fn nul_characters(run: &mut Run, consumer: &str) {
+    // SQL cannot express such a message.
+    if run.example == Example::Sql {
+        return;
+    }
+    let [sent, replaced] = ["n\0l", "n\u{fffd}l"].map(|name| {
+        steps(consumer, name).map(|it| Message {
+            kind: Some(name.into()),
+            payload: Some(vec![0]),
+            ..it
+        })
+    });
+    run.plan(&replaced[1], "raise", 1);
+    run.deliver(&sent);
+    run.expect(consumer, &replaced);
+}
+
+/// The other service has the same ids, contexts and types.
+fn another_service(run: &mut Run, consumer: &str) {
+    let other = format!("other.{consumer}");
+    let (ours, theirs) = (steps(consumer, "shared"), steps(&other, "shared"));
+    theirs.iter().for_each(|it| run.put(it));
+    run.plan(&ours[0], "raise", 1);
+    run.deliver(&ours);
+    run.expect(consumer, &ours);
+    let untouched =
+        "SELECT count(*) FROM inbox.inbox_messages WHERE leased_until IS NULL AND attempts = 0";
+    assert_eq!(run.value::<i64>(untouched), 3);
+    run.expect(&other, &theirs);
+}
+
+/// psql ends with its connection. The others record the failure on a new one.
+fn expect_lost_connection(run: &mut Run) {
+    let is_interrupted = run.example == Example::Sql;
+    assert_eq!(mem::take(&mut run.interruptions), u32::from(is_interrupted));
+}
+
+fn killed_connection(run: &mut Run, consumer: &str) {
+    recover(run, consumer, "idle", 2);
+    recover(run, consumer, "disconnect", 2);
+    expect_lost_connection(run);
+}
+
+/// The transaction commits, but the example only sees its connection break.
+fn unknown_commit(run: &mut Run, consumer: &str) {
+    let mut observer = run.database.observer();
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+                     WHERE datname = current_database() AND wait_event = 'SyncRep'";
+    let killer = thread::spawn(move || {
+        wait_for("the commit", || observer.query_opt(terminate, &[]).unwrap())
+    });
+    recover(run, consumer, "hanging_commit", 1);
+    killer.join().unwrap();
+    expect_lost_connection(run);
+}
+
+fn killed_process(run: &mut Run, consumer: &str) {
+    recover(run, consumer, "crash", 2);
+    assert_eq!(mem::take(&mut run.interruptions), 1);
+}
+
+/// One poll leases both contexts. A crash that counted against the bystander would dead-letter it.
+fn stored_message_kills_its_process(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "killer");
+    let [bystander, ..] = steps(consumer, "bystander");
+    run.store_with_one_attempt_left(&messages[0]);
+    run.store_with_one_attempt_left(&bystander);
+    run.plan(&messages[0], "crash", i32::MAX);
+    run.deliver(&messages[1..]);
+    run.expect(consumer, &[bystander]);
+    assert_eq!(
+        mem::take(&mut run.interruptions),
+        2,
+        "once in a batch, once alone"
+    );
+    run.resolve_dead_letter(&messages[0], "lease", "inbox_skip");
+    run.expect(consumer, &messages[1..]);
+}

@@ -1,0 +1,87 @@
+//! Starts the driver of an example, and talks to it.
+
+use std::{env, process::Command};
+
+use inbox_test_support::Database;
+
+use crate::{message::Message, process::Process, server::cluster};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Example {
+    Psycopg,
+    Django,
+    Sqlalchemy,
+    Nats,
+    Webhook,
+    Typescript,
+    Java,
+    Sql,
+}
+
+fn built(path: &str) -> String {
+    let folder = env::var("EXAMPLES_BUILD").expect("scripts/examples.sh runs this suite");
+    format!("{folder}/{path}")
+}
+
+/// Returns a command that connects as a role with only the consumer's privileges.
+fn service(database: &Database, program: &str, arguments: &[&str]) -> Command {
+    let mut command = cluster().command(program);
+    command
+        .args(arguments)
+        .env("PGUSER", "service")
+        .env("PGDATABASE", database.name());
+    command
+}
+
+pub fn python(database: &Database, module: &str) -> Command {
+    let mut command = service(database, &built("python/bin/python"), &["-B", "-m", module]);
+    command.env("PYTHONPATH", "drivers:../../examples/python");
+    command
+}
+
+impl Example {
+    pub fn command(self, database: &Database) -> Command {
+        match self {
+            Self::Psycopg => python(database, "psycopg_driver"),
+            Self::Django => python(database, "django_driver"),
+            Self::Sqlalchemy => python(database, "sqlalchemy_driver"),
+            Self::Nats => python(database, "nats_driver"),
+            Self::Webhook => python(database, "webhook_driver"),
+            Self::Typescript => service(database, "node", &[&built("typescript/driver.js")]),
+            Self::Java => service(database, "java", &["-XX:TieredStopAtLevel=1", "Driver"]),
+            Self::Sql => service(database, "psql", &["--no-psqlrc", "--quiet"]),
+        }
+    }
+}
+
+const PSQL_ANSWER: &str = "\\if :ERROR \\echo error :LAST_ERROR_MESSAGE \\else \\echo ok \\endif";
+
+pub struct Driver {
+    example: Example,
+    command: Command,
+    process: Process,
+}
+
+impl Driver {
+    pub fn start(example: Example, mut command: Command) -> Self {
+        let process = Process::start(&mut command);
+        Self {
+            example,
+            command,
+            process,
+        }
+    }
+
+    /// Returns the answer. If the driver dies instead, restarts it and returns `None`.
+    pub fn ask(&mut self, command: &str, message: &Message) -> Option<String> {
+        let mut line = format!("{command} {}", message.encode());
+        if self.example == Example::Sql {
+            line = format!("CALL drive('{line}');\n{PSQL_ANSWER}");
+        }
+        let answer = self.process.ask(&line);
+        if answer.is_none() {
+            self.process = Process::start(&mut self.command);
+        }
+        answer
+    }
+}

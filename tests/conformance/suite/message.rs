@@ -1,0 +1,47 @@
+//! The messages that the suite delivers.
+
+/// A plain consumer, and the sequences of setup.sql.
+pub const CONSUMERS: [&str; 4] = ["plain", "arrival", "position", "conditions"];
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Message {
+    pub consumer: String,
+    pub id: Option<String>,
+    pub context: Option<String>,
+    pub payload: Option<Vec<u8>>,
+    pub kind: Option<String>,
+    pub position: Option<i64>,
+}
+
+/// Returns the three messages of a context, in their order.
+pub fn steps(consumer: &str, context: &str) -> [Message; 3] {
+    [1, 2, 3].map(|step| Message {
+        consumer: consumer.into(),
+        id: Some(format!("{context}/{step}")),
+        context: (!consumer.ends_with("plain")).then(|| context.into()),
+        payload: Some(format!("{consumer} {context} {step}").into()),
+        kind: Some(format!("step.{step}")),
+        position: (consumer == "position").then_some(step),
+    })
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl Message {
+    /// Returns its fields as a driver reads them.
+    pub fn encode(&self) -> String {
+        let position = self.position.map(|it| it.to_string());
+        [
+            Some(self.consumer.as_bytes()),
+            self.id.as_deref().map(str::as_bytes),
+            self.context.as_deref().map(str::as_bytes),
+            self.payload.as_deref(),
+            self.kind.as_deref().map(str::as_bytes),
+            position.as_deref().map(str::as_bytes),
+        ]
+        .map(|field| field.map_or("-".into(), hex))
+        .join(" ")
+    }
+}

@@ -1,0 +1,50 @@
+-- A consumer for each ordering mode, and the handler that all drivers call.
+
+SELECT inbox.inbox_declare_sequence('arrival', ordering => 'arrival');
+SELECT inbox.inbox_declare_sequence('position', ordering => 'position');
+SELECT inbox.inbox_declare_sequence('conditions', '30 days', '[
+    {"type": "step.1"},
+    {"type": "step.2", "releaseCondition": {"predecessor": "step.1"}},
+    {"type": "step.3", "releaseCondition": {"predecessor": "step.2"}}]');
+SELECT inbox.inbox_declare_sequence('other.arrival', ordering => 'arrival');
+SELECT inbox.inbox_grant('service', 'consumer');
+GRANT INSERT ON ledger TO service;
+
+CREATE TABLE effect (
+    consumer text, id text, context text, payload bytea, type text, "position" bigint,
+    dangling bigint REFERENCES effect DEFERRABLE INITIALLY DEFERRED,
+    entry    bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY
+);
+
+-- The handler of this message meets the fault in its first calls. A sequence counts them, because it survives a rollback.
+CREATE TABLE fault (consumer text, id text, name text, times integer);
+CREATE SEQUENCE calls MINVALUE 0;
+
+CREATE FUNCTION disconnect() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_terminate_backend(pg_backend_pid());
+    PERFORM pg_sleep(600);      -- until the signal arrives
+END $$;
+
+-- Records the effect of a message. Returns the name of its fault, since only the driver can act out some of them:
+--
+--     raise              throw an error with a NUL character in its text
+--     swallow            catch an SQL error, and return
+--     commit, rollback   end the transaction
+--     crash              kill the process
+--     idle               lose the connection between two statements; like raise where no event reports that
+CREATE FUNCTION effect(text, text, text, bytea, text, bigint) RETURNS text LANGUAGE plpgsql SECURITY DEFINER AS $$
+DECLARE
+    planned text := (SELECT CASE WHEN nextval('calls') <= f.times THEN f.name END FROM fault f WHERE f.consumer = $1 AND f.id = $2);
+BEGIN
+    INSERT INTO effect VALUES ($1, $2, $3, $4, $5, $6, CASE planned WHEN 'deferred' THEN -1 END);
+    CASE planned
+        WHEN 'sql_error' THEN RAISE check_violation;
+        WHEN 'serialization' THEN RAISE serialization_failure;
+        WHEN 'disconnect' THEN PERFORM disconnect();
+        -- COMMIT succeeds, and then waits for a standby that does not exist.
+        WHEN 'hanging_commit' THEN SET LOCAL synchronous_commit = on;
+        ELSE NULL;
+    END CASE;
+    RETURN coalesce(planned, 'none');
+END $$;
