@@ -31,7 +31,7 @@ scripts)
     install_python_libraries
     "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3
     "$venv/bin/ruff" check --quiet --no-cache examples scripts tests
-    "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" examples/python/*.py "$drivers"/*.py scripts/*/*.py
+    "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
     build_java
     build_typescript
     oxlint=$target/lint/node_modules/.bin/oxlint

@@ -1,5 +1,8 @@
 """A complete service: a WSGI endpoint stores each event and answers at once, and workers process them.
 
+    python webhook.py serve
+    python webhook.py work      start several to process keys in parallel
+
 The body is a JSON object with "id", and optionally "key", "type" and "position". The header Signature
 has the HMAC-SHA256 of the body in hex, keyed with WEBHOOK_SECRET. The PG* variables name the database.
 """
@@ -9,9 +12,9 @@ import json
 import logging
 import os
 import re
+import sys
 import time
 from functools import partial
-from threading import Thread
 from wsgiref.simple_server import make_server
 from wsgiref.types import StartResponse, WSGIEnvironment
 
@@ -22,7 +25,6 @@ from psycopg_pool import ConnectionPool
 from psycopg_consumer import FAIL, MESSAGE, Handler, Message, drain, without_nul
 
 MAX_BODY = 1 << 20
-WORKERS = 4
 
 log = logging.getLogger(__name__)
 
@@ -80,15 +82,23 @@ def book(db: Connection, message: Message) -> None:
     db.execute(insert, [message.id, message.context, message.payload])
 
 
+def serve(pool: ConnectionPool, consumer: str) -> None:
+    """Runs a development server. Any WSGI server can run the application."""
+    application = partial(endpoint, pool, consumer, os.environ["WEBHOOK_SECRET"].encode())
+    server = make_server("127.0.0.1", int(os.environ.get("PORT", "8000")), application)
+    print(f"listening on 127.0.0.1:{server.server_port}", flush=True)
+    server.serve_forever()
+
+
 def main() -> None:
-    with ConnectionPool(min_size=WORKERS + 1) as pool:
-        application = partial(endpoint, pool, "billing", os.environ["WEBHOOK_SECRET"].encode())
-        for _ in range(WORKERS):
-            Thread(target=work, args=(pool, "billing", book), daemon=True).start()
-        # A development server. Any WSGI server can run the application.
-        server = make_server("127.0.0.1", int(os.environ.get("PORT", "8000")), application)
-        print(f"listening on 127.0.0.1:{server.server_port}", flush=True)
-        server.serve_forever()
+    with ConnectionPool(min_size=1) as pool:
+        match sys.argv[1:]:
+            case ["serve"]:
+                serve(pool, "billing")
+            case ["work"]:
+                work(pool, "billing", book)
+            case _:
+                sys.exit(__doc__)
 
 
 if __name__ == "__main__":

@@ -106,8 +106,12 @@ fn handler_always_fails(run: &mut Run, consumer: &str) {
 
 /// It uses up the last attempt unless the example passes its SQLSTATE.
 fn serialization_failure(run: &mut Run, consumer: &str) {
-    run.store_with_one_attempt_left(&steps(consumer, "serialization")[0]);
-    recover(run, consumer, "serialization", 2);
+    let messages = steps(consumer, "serialization");
+    run.store_with_one_attempt_left(&messages[0]);
+    run.plan(&messages[0], "serialization", MAX_ATTEMPTS);
+    run.deliver(&messages);
+    run.expect(consumer, &messages);
+    assert_eq!(run.calls(), MAX_ATTEMPTS + 1);
 }
 
 fn autocommit(run: &mut Run, consumer: &str) {

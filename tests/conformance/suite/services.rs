@@ -76,17 +76,19 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
 
 struct Webhook {
     address: String,
-    _service: Process,
+    _server: Process,
+    _workers: [Process; 2],
 }
 
 impl Webhook {
     fn start(database: &Database) -> Self {
         let settings = [("PORT", "0"), ("WEBHOOK_SECRET", SECRET)];
-        let service = Process::start(python(database, "webhook").envs(settings));
+        let service = Process::start(python(database, "webhook").arg("serve").envs(settings));
         let address = service.read_line().unwrap().replace("listening on ", "");
         Self {
             address,
-            _service: service,
+            _server: service,
+            _workers: [(); 2].map(|()| Process::start(python(database, "webhook").arg("work"))),
         }
     }
 
