@@ -415,7 +415,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_former_grants()',
         '_inbox_former_objects()',
         '_inbox_functions()',
-        '_inbox_grant_again(text, text)',
         '_inbox_grant_statement(oid, text, text, boolean)',
         '_inbox_grantee(oid)',
         '_inbox_grants()',
@@ -6047,12 +6046,6 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_
 LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
 COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
     'claims many messages for a plain consumer; returns one value for each id, in the same order';
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_again(role text, access text) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@.inbox_grant(role, access);
-END $$;
 
 -- Only the compiled library uses the filter.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean

@@ -10,7 +10,7 @@ use std::{
 
 use inbox_test_support::{
     Database,
-    inbox::{Session, blocked, sqlstate},
+    inbox::{ISOLATION_LEVELS, Session, blocked, sqlstate},
     retention::claim,
     start_cluster,
 };
@@ -231,4 +231,54 @@ scheduled_retries billing 1"
         &[],
     );
     assert_eq!(wrong, [""; 0]);
+}
+
+#[test]
+fn batches_are_counted_at_each_isolation_level() {
+    let (_guard, _database, mut session) = exclusive();
+    for level in ISOLATION_LEVELS {
+        session.begin(level);
+        session.run(&format!(
+            "SELECT inbox_claim_batch('{level:?}', '{{a,b,a}}')"
+        ));
+        session.commit();
+        assert_eq!(
+            counted(&mut session, &format!("{level:?}")),
+            "claimed=2 duplicate=1"
+        );
+    }
+}
+
+#[test]
+fn a_parameter_shows_a_valid_value_and_only_wins_if_it_is_set() {
+    let (_database, mut session) = with_extension();
+    for (name, kind, default, stored, unset) in [
+        ("claim_retention", "interval", "14d", "40 days", "-1"),
+        ("dead_letter_retention", "interval", "30d", "40 days", "-1"),
+        ("rotation_lock_timeout", "interval", "100ms", "2s", "-1"),
+        ("notify", "boolean", "false", "on", ""),
+    ] {
+        let parameter = format!("sequential_inbox.{name}");
+        assert_eq!(
+            session.value::<String>(&format!("SHOW {parameter}"), &[]),
+            default
+        );
+        for (change, in_use) in [
+            (
+                format!("UPDATE inbox_setting SET value = '{stored}' WHERE name = '{name}'"),
+                stored,
+            ),
+            (format!("SET {parameter} = '{default}'"), default),
+            (format!("RESET {parameter}"), stored),
+            (
+                format!("BEGIN; SET LOCAL {parameter} = '{default}'; COMMIT"),
+                stored,
+            ),
+            (format!("SET {parameter} = '{unset}'"), stored),
+        ] {
+            session.run(&change);
+            let is_in_use = format!("SELECT {name} = '{in_use}'::{kind} FROM inbox_settings");
+            assert!(session.value::<bool>(&is_in_use, &[]), "{change}");
+        }
+    }
 }

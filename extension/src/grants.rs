@@ -5,7 +5,7 @@ use std::ffi::CStr;
 use pgrx::pg_sys::BuiltinOid::TEXTOID;
 use pgrx::prelude::*;
 
-use crate::spi::{Db, Statement, value};
+use crate::base::spi::{Db, Statement, value};
 
 /// While a script creates or upgrades an extension, Postgres saves each changed privilege as an initial one, and `pg_dump`
 /// leaves initial privileges out.

@@ -2,27 +2,20 @@
 //!
 //! The inbox is complete in SQL, in the folder `sql`. This library makes the frequent calls faster,
 //! and does what SQL cannot do: it looks at uncommitted rows, counts in shared memory, and runs a
-//! background worker. It never restates a rule, except in `receive`. `sql/extension/compiled.sql` declares
-//! its functions.
+//! background worker. The layers are those of the SQL: calls go from `api` through `ordering` and
+//! `claims` to `base`, never back.
 
 use pgrx::prelude::*;
 
+mod api;
+mod base;
 mod claims;
 mod counters;
-mod filter;
 mod grants;
-mod insert;
-mod lookups;
-mod nowait;
-mod outdated;
-mod packed;
+mod ordering;
 #[cfg(any(test, feature = "pg_test"))]
 mod pg_tests;
-mod probe;
-mod receive;
-mod ring;
 mod settings;
-mod spi;
 mod statistics;
 mod worker;
 
@@ -41,7 +34,7 @@ pub extern "C-unwind" fn _PG_init() {
         unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     }
     settings::define();
-    spi::register();
+    base::shape::register();
     statistics::register();
     worker::register();
 }

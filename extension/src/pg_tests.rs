@@ -8,7 +8,7 @@ mod tests {
 
     use pgrx::prelude::*;
 
-    use crate::nowait::with_lock_timeout;
+    use crate::base::nowait::with_lock_timeout;
 
     unsafe extern "C-unwind" {
         fn enable_timeout_after(timeout: i32, milliseconds: i32);

@@ -1,7 +1,8 @@
 //! The extension's parameters, `sequential_inbox.*`.
 //!
 //! A superuser changes them with SET for a session, and with ALTER DATABASE or ALTER SYSTEM
-//! permanently. Four of them are usually not set: then the table `inbox_setting` has the value.
+//! permanently. Four of them are usually not set: then the table `inbox_setting` has the value, and
+//! SHOW returns the built-in default.
 
 use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
@@ -12,18 +13,26 @@ use std::time::Duration;
 use pgrx::guc::{GucContext, GucFlags, GucRegistry, GucSetting};
 use pgrx::prelude::*;
 
+use crate::base::probe::{Key, Table};
+use crate::base::spi::Db;
+use crate::base::tables::{BY_KEY, SETTINGS};
+use crate::base::{Fast, UseSql};
+
 /// The table `inbox_setting` has the value.
 const NOT_SET: i32 = -1;
 
-static CLAIM_RETENTION: GucSetting<i32> = GucSetting::<i32>::new(NOT_SET);
-static DEAD_LETTER_RETENTION: GucSetting<i32> = GucSetting::<i32>::new(NOT_SET);
+const DAY: i32 = 24 * 60 * 60;
+
+static CLAIM_RETENTION: GucSetting<i32> = GucSetting::<i32>::new(14 * DAY);
+static DEAD_LETTER_RETENTION: GucSetting<i32> = GucSetting::<i32>::new(30 * DAY);
 static HOUSEKEEPING: GucSetting<bool> = GucSetting::<bool>::new(true);
 static HOUSEKEEPING_BATCH_SIZE: GucSetting<i32> = GucSetting::<i32>::new(1000);
 static HOUSEKEEPING_DATABASES: GucSetting<Option<CString>> =
     GucSetting::<Option<CString>>::new(Some(c""));
 static HOUSEKEEPING_INTERVAL: GucSetting<i32> = GucSetting::<i32>::new(60_000);
-static NOTIFY: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c""));
-static ROTATION_LOCK_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(NOT_SET);
+/// Not "off": an `inbox.sql` on the same server takes that word for an explicit SET.
+static NOTIFY: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"false"));
+static ROTATION_LOCK_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(100);
 static TRACK: GucSetting<bool> = GucSetting::<bool>::new(true);
 static VERSION: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(LIBRARY));
 
@@ -71,13 +80,60 @@ pub fn track() -> bool {
     TRACK.get()
 }
 
+/// Returns the `claim_retention` in use, as `_inbox_read_setting()` does.
+pub fn claim_retention(db: &Db) -> Fast<Interval> {
+    const NAME: &str = "claim_retention";
+    let text = inbox_parameter_4(NAME).or_else(|| {
+        let settings = Table::open(db, &SETTINGS).ok()?;
+        settings.read(BY_KEY, [Key::Text(NAME)], |row| row.get(c"value"))
+    });
+    text.and_then(|text| text.parse().ok()).ok_or(UseSql)
+}
+
+/// Whether somebody has set a parameter, even if only to its default.
+fn is_set(name: &CStr) -> bool {
+    // SAFETY: the record of a defined parameter lives as long as the process.
+    let record = unsafe { find_record(name).as_ref() };
+    record.is_some_and(|record| record.source != pg_sys::GucSource::PGC_S_DEFAULT)
+}
+
+#[cfg(not(feature = "pg15"))]
+fn find_record(name: &CStr) -> *mut pg_sys::config_generic {
+    // SAFETY: the name is NUL-terminated.
+    unsafe { pg_sys::find_option(name.as_ptr(), false, true, pg_sys::WARNING as c_int) }
+}
+
+/// Postgres 15 does not export `find_option`. It sorts its records by name, without regard to case.
+#[cfg(feature = "pg15")]
+fn find_record(name: &CStr) -> *mut pg_sys::config_generic {
+    // SAFETY: the array has this many records, and each has a NUL-terminated name.
+    unsafe {
+        let count = pg_sys::GetNumConfigOptions() as usize;
+        let records = std::slice::from_raw_parts(pg_sys::get_guc_variables(), count);
+        let place = records.binary_search_by(|record| {
+            let other = CStr::from_ptr((**record).name).to_bytes().iter();
+            other
+                .map(u8::to_ascii_lowercase)
+                .cmp(name.to_bytes().iter().copied())
+        });
+        place.map_or(ptr::null_mut(), |place| records[place])
+    }
+}
+
 /// `_inbox_read_parameter(name)`. Returns `None` if the parameter is not set, or does not exist.
 #[pg_extern(sql = false)]
 fn inbox_parameter_4(name: &str) -> Option<String> {
     if name == "preloaded" {
         return Some(is_preloaded().to_string());
     }
+    let is_in_table = matches!(
+        name,
+        "claim_retention" | "dead_letter_retention" | "notify" | "rotation_lock_timeout"
+    );
     let name = CString::new(format!("sequential_inbox.{name}")).ok()?;
+    if is_in_table && !is_set(&name) {
+        return None;
+    }
     // SAFETY: the name is NUL-terminated. The result is NULL, or a palloc'd, NUL-terminated text.
     let value = unsafe {
         let value = pg_sys::GetConfigOptionByName(name.as_ptr(), ptr::null_mut(), true);
@@ -124,7 +180,7 @@ unsafe extern "C-unwind" fn check_boolean(
 }
 
 /// Describes the parameters that are usually not set.
-const IN_TABLE: &CStr = c"If it is -1 or empty, the table inbox_setting has the value.";
+const IN_TABLE: &CStr = c"If it is not set, -1 or empty, the table inbox_setting has the value.";
 
 /// Defines the parameters while the library is loaded.
 pub fn define() {

@@ -14,10 +14,10 @@ use pgrx::prelude::*;
 use pgrx::shmem::AssertPGRXSharedMemory;
 use pgrx::{PgLwLock, pg_shmem_init};
 
+use crate::base::spi::raise;
 pub use crate::counters::{Counter, Kind};
 use crate::counters::{NAME_BYTES, Table};
 use crate::settings::{is_preloaded, track};
-use crate::spi::raise;
 
 /// How many names are counted separately, in all databases together. They take about 640 kB.
 const ENTRIES: usize = 1_000;
@@ -84,7 +84,7 @@ pub fn is_on() -> bool {
 
 /// Counts events of a consumer or message type in this database.
 pub fn count(kind: Kind, name: &str, counter: Counter, number: usize) {
-    if !is_on() {
+    if number == 0 || !is_on() {
         return;
     }
     let database = database();
@@ -211,9 +211,7 @@ fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
         "retried" => Counter::Retried,
         _ => Counter::Failed,
     };
-    if number > 0 {
-        count(kind, name, counter, number as usize);
-    }
+    count(kind, name, counter, number.max(0) as usize);
 }
 
 /// `inbox_stat_counters(missing_ok)`

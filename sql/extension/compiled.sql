@@ -8,29 +8,29 @@
 --     symbols, they would follow the old rules: 0.3.0 would claim a message again whose claim is packed.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_4_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
     'claims a message for a plain consumer in this transaction; false: it is a duplicate';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_sequenced_3_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_sequenced_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
     'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_4_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
     'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_3_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
     'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_4_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
     'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
@@ -40,7 +40,7 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_4_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
     'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
 
@@ -73,8 +73,3 @@ LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_3_wrapper';
 -- Counts an event n times. The results of inbox_claim() are the events claimed and claim_duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_many_5_wrapper';
-
--- Calls inbox_grant() from the script of an upgrade. pg_dump saves these privileges, although it leaves out those that a
--- script grants itself.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_again(role text, access text) RETURNS void
-LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_grant_again_4_wrapper';

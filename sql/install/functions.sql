@@ -349,7 +349,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_former_grants()',
         '_inbox_former_objects()',
         '_inbox_functions()',
-        '_inbox_grant_again(text, text)',
         '_inbox_grant_statement(oid, text, text, boolean)',
         '_inbox_grantee(oid)',
         '_inbox_grants()',

@@ -102,12 +102,6 @@ LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
 COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
     'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_again(role text, access text) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@.inbox_grant(role, access);
-END $$;
-
 -- Only the compiled library uses the filter.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN false;

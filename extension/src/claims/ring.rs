@@ -1,23 +1,18 @@
-//! The ring of tables with the claims of plain consumers, at READ COMMITTED. `docs/ring.md` explains the protocol, and
+//! The ring of tables with the claims of plain consumers and streams, at READ COMMITTED. `docs/ring.md` explains the protocol, and
 //! `sql/claims/ring.sql` has the same steps in SQL.
 
 use std::cell::{Cell, OnceCell};
-use std::ffi::CStr;
 
 use pgrx::pg_sys::BuiltinOid::{TEXTARRAYOID, TEXTOID};
 use pgrx::{Uuid, pg_sys};
 
-use crate::filter::Filter;
-use crate::insert::Table;
-use crate::packed::Packed;
-use crate::probe::{Index, Key, Row};
-use crate::spi::{Db, Rows, Statement, value};
-
-const TABLES: [(&CStr, &CStr); 3] = [
-    (c"inbox_claim_0", c"inbox_claim_0_pkey"),
-    (c"inbox_claim_1", c"inbox_claim_1_pkey"),
-    (c"inbox_claim_2", c"inbox_claim_2_pkey"),
-];
+use super::filter::Filter;
+use super::packed::Packed;
+use crate::base::insert::Inserter;
+use crate::base::probe::{Key, Row, Table};
+use crate::base::spi::{Db, Rows, Statement, value};
+use crate::base::tables::{BY_KEY, RING, RING_CLAIMS};
+use crate::base::{Fast, UseSql};
 
 macro_rules! for_each_table {
     ($before:literal, $after:literal, $parameters:expr) => {
@@ -56,7 +51,8 @@ thread_local! {
 pub struct Ring<'a> {
     db: &'a Db,
     current: usize,
-    tables: [OnceCell<Index>; 3],
+    current_table: Table,
+    sealed: [OnceCell<Fast<Table>>; 3],
     filter: Option<Filter>,
     packed: Option<Packed<'a>>,
 }
@@ -64,9 +60,8 @@ pub struct Ring<'a> {
 impl<'a> Ring<'a> {
     /// Takes the lock that keeps rotations away, and reads after that which table is the current
     /// one.
-    pub fn enter(db: &'a Db) -> Self {
-        const GATE: pg_sys::LOCKMODE = pg_sys::RowShareLock as pg_sys::LOCKMODE;
-        let ring = Index::lock(db, c"inbox_claim_ring", c"inbox_claim_ring_pkey", GATE);
+    pub fn enter(db: &'a Db) -> Fast<Self> {
+        let ring = Table::lock(db, &RING, pg_sys::RowShareLock)?;
         // While a dump is restored, there are two rows. The newest one counts. 0.3.0 has no packed claims.
         let newest = ring.read_last(|row| {
             let runs = row.get::<Vec<i64>>(c"runs");
@@ -75,19 +70,22 @@ impl<'a> Ring<'a> {
             let rotated_at = row.get::<i64>(c"sealed_at")?;
             Some((row.get::<i64>(c"generation")?, rotated_at, packed))
         });
-        let (generation, rotated_at, packed) = newest.unwrap_or_default();
-        Self {
+        let (generation, rotated_at, packed) = newest.ok_or(UseSql)?;
+        let current = usize::try_from(generation % 3).map_err(|_| UseSql)?;
+        let packed = packed.map(|(runs, salt)| Packed::open(db, &runs, salt));
+        Ok(Self {
             db,
-            current: (generation % 3) as usize,
-            tables: Default::default(),
+            current,
+            current_table: Table::open(db, &RING_CLAIMS[current])?,
+            sealed: Default::default(),
             filter: Filter::open(db, rotated_at),
-            packed: packed.map(|(runs, salt)| Packed::open(db, &runs, salt)),
-        }
+            packed: packed.transpose()?,
+        })
     }
 
-    fn table(&self, table: usize) -> &Index {
-        let (name, index) = TABLES[table];
-        self.tables[table].get_or_init(|| Index::open(self.db, name, index))
+    fn sealed(&self, table: usize) -> Fast<&Table> {
+        let table = self.sealed[table].get_or_init(|| Table::open(self.db, &RING_CLAIMS[table]));
+        table.as_ref().map_err(|_| UseSql)
     }
 
     /// The sealed tables that may have the claim. For most messages, the filter says that there are none.
@@ -100,48 +98,45 @@ impl<'a> Ring<'a> {
     }
 
     /// Whether one of the two sealed tables has the claim, or it is packed. Waits while another transaction is giving it back.
-    pub fn is_sealed(&self, consumer: &str, message_id: &str) -> bool {
+    pub fn is_sealed(&self, consumer: &str, message_id: &str) -> Fast<bool> {
         let key = [Key::Text(consumer), Key::Text(message_id)];
-        self.sealed_tables(consumer, message_id).any(|table| {
-            let may_be_deleted = |claim: &Row| Some(claim.may_be_deleted());
-            let claim = self.table(table).read(key, may_be_deleted);
-            claim.is_some_and(|may_be_deleted| {
-                let values = [value(consumer), value(message_id)];
-                !may_be_deleted || self.db.execute(&LOCK[table], &values).len() == 1
-            })
-        }) || self.is_packed(consumer, message_id)
-    }
-
-    fn is_packed(&self, consumer: &str, message_id: &str) -> bool {
+        for table in self.sealed_tables(consumer, message_id) {
+            let lock = || {
+                self.db
+                    .execute(&LOCK[table], &[value(consumer), value(message_id)])
+            };
+            let claim = self
+                .sealed(table)?
+                .read(BY_KEY, key, |claim: &Row| Some(claim.may_be_deleted()));
+            if claim.is_some_and(|may_be_deleted| !may_be_deleted || lock().len() == 1) {
+                return Ok(true);
+            }
+        }
         let packed = self.packed.as_ref();
-        packed.is_some_and(|packed| packed.contains(consumer, message_id))
+        packed.map_or(Ok(false), |packed| packed.contains(consumer, message_id))
     }
 
     /// Whether one of the tables has the claim, or it is packed.
-    pub fn contains(&self, consumer: &str, message_id: &str) -> bool {
+    pub fn contains(&self, consumer: &str, message_id: &str) -> Fast<bool> {
         let key = [Key::Text(consumer), Key::Text(message_id)];
-        let mut sealed = self.sealed_tables(consumer, message_id);
-        self.table(self.current).contains(key)
-            || sealed.any(|table| self.table(table).contains(key))
-            || self.is_packed(consumer, message_id)
+        Ok(self.current_table.contains(BY_KEY, key) || self.is_sealed(consumer, message_id)?)
     }
 
     /// Whether another open transaction has the claim in the current table.
     pub fn is_in_flight(&self, consumer: &str, message_id: &str) -> bool {
         let key = [Key::Text(consumer), Key::Text(message_id)];
-        self.table(self.current).is_in_flight(key)
+        self.current_table.is_in_flight(key)
     }
 
     /// Inserts claims of messages that nobody else has claimed, in the given order. Returns how many: it ends at the first message
-    /// that may have a claim in the current table or is not wanted, see [`Table::insert`], or at once if this needs a statement.
+    /// that may have a claim in the current table or is not wanted, see [`Inserter::insert`], or at once if this needs a statement.
     pub fn insert_new(
         &self,
         consumer: &str,
         message_ids: &[&str],
         is_wanted: impl Fn() -> bool,
     ) -> usize {
-        let (table, index) = TABLES[self.current];
-        let Some(table) = Table::open(self.db, table, &[index], 0) else {
+        let Ok(table) = Inserter::open(self.db, &RING_CLAIMS[self.current]) else {
             return 0;
         };
         // A row that meets another one stays behind as a dead one. This look-up prevents that when many messages are delivered again. For
@@ -150,7 +145,7 @@ impl<'a> Ring<'a> {
             && (message_ids.len() > 1 || WAS_DUPLICATE.get())
         {
             let key = [Key::Text(consumer), Key::Text(first)];
-            let is_duplicate = self.table(self.current).contains(key);
+            let is_duplicate = self.current_table.contains(BY_KEY, key);
             WAS_DUPLICATE.set(is_duplicate);
             if is_duplicate {
                 return 0;

@@ -7,10 +7,14 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
 use std::ffi::CStr;
 use std::ptr;
+use std::rc::Rc;
 
 use pgrx::{FromDatum, IntoDatum, pg_sys};
 
-use crate::spi::{Db, keeps_snapshot, relation_changes};
+use super::Fast;
+use super::shape::{Layout, relation_changes, validate};
+use super::spi::{Db, keeps_snapshot};
+use super::tables::{BY_KEY, Shape};
 
 const LOCK: pg_sys::LOCKMODE = pg_sys::AccessShareLock as pg_sys::LOCKMODE;
 const KEEP_LOCK: pg_sys::LOCKMODE = pg_sys::NoLock as pg_sys::LOCKMODE;
@@ -23,45 +27,74 @@ pub enum Key<'a> {
     Bytes(&'a [u8]),
 }
 
-/// A table and one of its btree indexes, opened for look-ups.
-pub struct Index {
-    table: pg_sys::Relation,
-    id: pg_sys::Oid,
-    /// Many tables are empty most of the time, so the first scan opens this. A transaction has 16 fast locks, and needs slower ones for
+/// A table with the expected shape, opened for lookups. An index is named by its place in the shape.
+pub struct Table {
+    pub(super) table: pg_sys::Relation,
+    pub(super) layout: Rc<Layout>,
+    /// Many tables are empty most of the time, so the first scan opens an index. A transaction has 16 fast locks, and needs slower ones for
     /// more relations.
-    index: OnceCell<pg_sys::Relation>,
+    indexes: [OnceCell<pg_sys::Relation>; 2],
+    /// The lock that is released when the table is closed.
+    release: pg_sys::LOCKMODE,
 }
 
-impl Index {
+/// Identifies the content of a page, by the position of its last change in the write-ahead log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct PageVersion {
+    page: pg_sys::BlockNumber,
+    lsn: pg_sys::XLogRecPtr,
+    relation_changes: u64,
+}
+
+impl Table {
     /// Opens the table. The locks are kept until the transaction ends, as with a query.
-    pub fn open(db: &Db, table: &'static CStr, index: &'static CStr) -> Self {
-        Self::lock(db, table, index, LOCK)
+    pub fn open(db: &Db, shape: &'static Shape) -> Fast<Self> {
+        Self::lock(db, shape, pg_sys::AccessShareLock)
     }
 
     /// Does the same with this lock on the table.
-    pub fn lock(
-        db: &Db,
-        table: &'static CStr,
-        index: &'static CStr,
-        lock: pg_sys::LOCKMODE,
-    ) -> Self {
+    pub fn lock(db: &Db, shape: &'static Shape, mode: u32) -> Fast<Self> {
+        let lock = |table| {
+            // SAFETY: waiting for the lock obeys the timeouts of the caller.
+            unsafe { pg_sys::LockRelationOid(table, mode as pg_sys::LOCKMODE) };
+            true
+        };
+        Ok(Self::new(validate(db, shape, lock)?, KEEP_LOCK))
+    }
+
+    /// Opens the table unless that needs a wait, and unlocks it when it is dropped.
+    pub fn open_briefly(db: &Db, shape: &'static Shape) -> Fast<Self> {
+        // SAFETY: any oid can be locked.
+        let lock = |table| unsafe { pg_sys::ConditionalLockRelationOid(table, LOCK) };
+        Ok(Self::new(validate(db, shape, lock)?, LOCK))
+    }
+
+    fn new(layout: Rc<Layout>, release: pg_sys::LOCKMODE) -> Self {
         Self {
-            // SAFETY: this raises an error if the table does not exist. Drop closes it.
-            table: unsafe { pg_sys::table_open(db.relation(table), lock) },
-            id: db.relation(index),
-            index: OnceCell::new(),
+            // SAFETY: the table is locked. Drop closes it.
+            table: unsafe { pg_sys::table_open(layout.table, KEEP_LOCK) },
+            layout,
+            indexes: Default::default(),
+            release,
         }
     }
 
-    fn index(&self) -> pg_sys::Relation {
-        // SAFETY: this raises an error if the index does not exist. Drop closes it.
-        let open = || unsafe { pg_sys::index_open(self.id, LOCK) };
-        *self.index.get_or_init(open)
+    fn index(&self, index: usize) -> pg_sys::Relation {
+        // SAFETY: dropping an index waits for the lock of its table. Drop closes it.
+        let open = || unsafe { pg_sys::index_open(self.layout.indexes[index], LOCK) };
+        *self.indexes[index].get_or_init(open)
+    }
+
+    fn row(&self, slot: *mut pg_sys::TupleTableSlot) -> Row<'_> {
+        Row {
+            slot,
+            layout: &self.layout,
+        }
     }
 
     /// Whether a row has a key that begins with these values.
-    pub fn contains<const N: usize>(&self, key: [Key<'_>; N]) -> bool {
-        self.read(key, |_| Some(())).is_some()
+    pub fn contains<const N: usize>(&self, index: usize, key: [Key<'_>; N]) -> bool {
+        self.read(index, key, |_| Some(())).is_some()
     }
 
     /// Returns the first value that `read` finds in the rows whose key begins with these values.
@@ -70,30 +103,33 @@ impl Index {
     /// transaction's snapshot shows at the other levels.
     pub fn read<const N: usize, T>(
         &self,
+        index: usize,
         key: [Key<'_>; N],
         mut read: impl FnMut(&Row) -> Option<T>,
     ) -> Option<T> {
         let mut result = None;
-        // SAFETY: nothing takes another snapshot during the scan.
-        let snapshot = unsafe { pg_sys::GetTransactionSnapshot() };
-        self.scan(key, snapshot, |row| {
+        if self.is_empty() {
+            return None;
+        }
+        let snapshot = Snapshot::take();
+        self.scan(index, key, snapshot.0, |row| {
             result = read(row);
             result.is_none()
         });
         result
     }
 
-    /// Returns the value that `read` finds in the row with the highest key, which exists.
+    /// Returns the value that `read` finds in the row with the highest key.
     pub fn read_last<T>(&self, read: impl FnOnce(&Row) -> Option<T>) -> Option<T> {
-        // SAFETY: nothing takes another snapshot during the scan. The slot outlives it.
+        let snapshot = Snapshot::take();
+        // SAFETY: snapshot and slot outlive the scan.
         unsafe {
-            let snapshot = pg_sys::GetTransactionSnapshot();
             let slot = pg_sys::table_slot_create(self.table, ptr::null_mut());
-            let scan = begin_scan(self.table, self.index(), snapshot, 0);
+            let scan = begin_scan(self.table, self.index(BY_KEY), snapshot.0, 0);
             pg_sys::index_rescan(scan, ptr::null_mut(), 0, ptr::null_mut(), 0);
             let backward = pg_sys::ScanDirection::BackwardScanDirection;
             let exists = pg_sys::index_getnext_slot(scan, backward, slot);
-            let result = exists.then(|| read(&Row { slot })).flatten();
+            let result = exists.then(|| read(&self.row(slot))).flatten();
             pg_sys::index_endscan(scan);
             pg_sys::ExecDropSingleTupleTableSlot(slot);
             result
@@ -106,12 +142,67 @@ impl Index {
         block: pg_sys::BlockNumber,
         read: impl FnOnce(&Row) -> Option<T>,
     ) -> Option<T> {
-        // SAFETY: the table is open, and the block exists if it is read.
-        unsafe {
-            (block < count_blocks(self.table))
-                .then(|| read_block(self.table, block, read))
-                .flatten()
+        if block >= self.final_blocks() {
+            return None;
         }
+        let mut place = pg_sys::ItemPointerData::default();
+        pgrx::itemptr::item_pointer_set_all(&mut place, block, 1);
+        let snapshot = Snapshot::take();
+        // SAFETY: the table has the block. Snapshot and slot outlive the call.
+        unsafe {
+            let slot = pg_sys::table_slot_create(self.table, ptr::null_mut());
+            let is_visible =
+                pg_sys::table_tuple_fetch_row_version(self.table, &mut place, snapshot.0, slot);
+            let result = is_visible.then(|| read(&self.row(slot))).flatten();
+            pg_sys::ExecDropSingleTupleTableSlot(slot);
+            result
+        }
+    }
+
+    /// A SERIALIZABLE transaction must scan an empty table too, so that Postgres knows what it has read.
+    fn is_empty(&self) -> bool {
+        !keeps_snapshot() && self.blocks() == 0
+    }
+
+    fn blocks(&self) -> pg_sys::BlockNumber {
+        const MAIN: pg_sys::ForkNumber::Type = pg_sys::ForkNumber::MAIN_FORKNUM;
+        // SAFETY: the table is open.
+        unsafe { pg_sys::RelationGetNumberOfBlocksInFork(self.table, MAIN) }
+    }
+
+    /// Returns the number of blocks of a table that does not grow any more. Asks the operating system only if the table may be new.
+    pub fn final_blocks(&self) -> pg_sys::BlockNumber {
+        BLOCKS.with_borrow_mut(|(counted_at, blocks)| {
+            let changes = relation_changes();
+            if *counted_at != changes {
+                *counted_at = changes;
+                blocks.clear();
+            }
+            *blocks
+                .entry(self.layout.table)
+                .or_insert_with(|| self.blocks())
+        })
+    }
+
+    /// Returns the version of a page, or `None` if its changes are not logged.
+    pub fn version(&self, page: pg_sys::BlockNumber) -> Option<PageVersion> {
+        // SAFETY: the table is open. Postgres raises an error if it has no such page.
+        let lsn = unsafe {
+            let buffer = pg_sys::ReadBuffer(self.table, page);
+            let lsn = pg_sys::BufferGetLSNAtomic(buffer);
+            pg_sys::ReleaseBuffer(buffer);
+            lsn
+        };
+        (lsn != 0).then(|| PageVersion {
+            page,
+            lsn,
+            relation_changes: relation_changes(),
+        })
+    }
+
+    /// Whether a page still has this version. After a change of the relation, the page may be gone.
+    pub fn is_unchanged(&self, known: PageVersion) -> bool {
+        known.relation_changes == relation_changes() && self.version(known.page) == Some(known)
     }
 
     /// Whether another open transaction has inserted, changed or deleted the row of a key.
@@ -127,7 +218,7 @@ impl Index {
         let snapshot: pg_sys::Snapshot = &mut snapshot;
         let mut is_in_flight = false;
         // A key can have a deleted row whose transaction is still open, and a new one after it.
-        self.scan(key, snapshot, |_| {
+        self.scan(BY_KEY, key, snapshot, |_| {
             // SAFETY: the scan writes the open transactions of each row into this snapshot.
             is_in_flight = unsafe {
                 (*snapshot).xmin != pg_sys::InvalidTransactionId
@@ -141,20 +232,13 @@ impl Index {
     /// Calls `visit` for each row whose key begins with these values, until it returns false.
     fn scan<const N: usize>(
         &self,
+        index: usize,
         key: [Key<'_>; N],
         snapshot: pg_sys::Snapshot,
         mut visit: impl FnMut(&Row) -> bool,
     ) {
-        // SAFETY: the table is open.
-        let pages = unsafe {
-            pg_sys::RelationGetNumberOfBlocksInFork(self.table, pg_sys::ForkNumber::MAIN_FORKNUM)
-        };
-        // A SERIALIZABLE transaction must scan an empty table too, so that Postgres knows what it has read.
-        if pages == 0 && !keeps_snapshot() {
-            return;
-        }
-        let index = self.index();
-        // SAFETY: the columns of the index have the types of the key. Keys, snapshot and slot
+        let index = self.index(index);
+        // SAFETY: the index begins with the columns of the shape, whose types the key has. Keys, snapshot and slot
         // outlive the scan.
         unsafe {
             let mut scan_keys = [pg_sys::ScanKeyData::default(); N];
@@ -179,7 +263,7 @@ impl Index {
             let scan = begin_scan(self.table, index, snapshot, N as i32);
             pg_sys::index_rescan(scan, scan_keys.as_mut_ptr(), N as i32, ptr::null_mut(), 0);
             let forward = pg_sys::ScanDirection::ForwardScanDirection;
-            while pg_sys::index_getnext_slot(scan, forward, slot) && visit(&Row { slot }) {}
+            while pg_sys::index_getnext_slot(scan, forward, slot) && visit(&self.row(slot)) {}
             pg_sys::index_endscan(scan);
             pg_sys::ExecDropSingleTupleTableSlot(slot);
         }
@@ -191,68 +275,42 @@ thread_local! {
     static BLOCKS: RefCell<(u64, HashMap<pg_sys::Oid, pg_sys::BlockNumber>)> = RefCell::default();
 }
 
-/// Returns the number of blocks of a table that does not grow any more. Asks the operating system only if the table may be new.
-///
-/// # Safety
-/// The table is open.
-pub unsafe fn count_blocks(table: pg_sys::Relation) -> pg_sys::BlockNumber {
-    const MAIN: pg_sys::ForkNumber::Type = pg_sys::ForkNumber::MAIN_FORKNUM;
-    BLOCKS.with_borrow_mut(|(counted_at, blocks)| {
-        let changes = relation_changes();
-        if *counted_at != changes {
-            *counted_at = changes;
-            blocks.clear();
-        }
-        // SAFETY: see above.
-        unsafe {
-            let count = || pg_sys::RelationGetNumberOfBlocksInFork(table, MAIN);
-            *blocks.entry((*table).rd_id).or_insert_with(count)
-        }
-    })
+/// The snapshot that a statement would get. It is registered, so that Postgres keeps the row versions that it sees, and does not
+/// overwrite it with the next one.
+struct Snapshot(pg_sys::Snapshot);
+
+impl Snapshot {
+    fn take() -> Self {
+        // SAFETY: a function is called in a transaction.
+        Self(unsafe { pg_sys::RegisterSnapshot(pg_sys::GetTransactionSnapshot()) })
+    }
 }
 
-/// Reads the first row of a block of a table. Returns `None` if there is none.
-///
-/// # Safety
-/// The table is open and has the block.
-pub unsafe fn read_block<T>(
-    table: pg_sys::Relation,
-    block: pg_sys::BlockNumber,
-    read: impl FnOnce(&Row) -> Option<T>,
-) -> Option<T> {
-    let mut place = pg_sys::ItemPointerData {
-        ip_blkid: pg_sys::BlockIdData {
-            bi_hi: (block >> 16) as u16,
-            bi_lo: block as u16,
-        },
-        ip_posid: 1,
-    };
-    // SAFETY: snapshot and slot outlive the call.
-    unsafe {
-        let slot = pg_sys::table_slot_create(table, ptr::null_mut());
-        let snapshot = pg_sys::GetTransactionSnapshot();
-        let is_visible = pg_sys::table_tuple_fetch_row_version(table, &mut place, snapshot, slot);
-        let result = is_visible.then(|| read(&Row { slot })).flatten();
-        pg_sys::ExecDropSingleTupleTableSlot(slot);
-        result
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        // After an error, Postgres releases it.
+        if !std::thread::panicking() {
+            // SAFETY: it was registered with the current resource owner.
+            unsafe { pg_sys::UnregisterSnapshot(self.0) };
+        }
     }
 }
 
 /// A row that a look-up has found.
-pub struct Row {
+pub struct Row<'a> {
     slot: *mut pg_sys::TupleTableSlot,
+    layout: &'a Layout,
 }
 
-impl Row {
-    /// Returns the value of a column; `None` for NULL, and if an older version of the table has no such column.
+impl Row<'_> {
+    /// Returns the value of a column of the shape; `None` for NULL, and if the calling script has no such column.
     pub fn get<T: FromDatum + IntoDatum>(&self, column: &CStr) -> Option<T> {
-        // SAFETY: the slot holds a row of a table. The value is copied.
+        let column = self.layout.column(column)?;
+        let mut is_null = false;
+        // SAFETY: the slot holds a row of the table, and the column has the type that the shape names.
         unsafe {
-            let column = pg_sys::SPI_fnumber((*self.slot).tts_tupleDescriptor, column.as_ptr());
-            let mut is_null = false;
-            (column > 0)
-                .then(|| pg_sys::slot_getattr(self.slot, column, &mut is_null))
-                .and_then(|value| T::from_datum(value, is_null))
+            let value = pg_sys::slot_getattr(self.slot, column.into(), &mut is_null);
+            T::from_datum(value, is_null)
         }
     }
 
@@ -284,14 +342,18 @@ impl Row {
     }
 }
 
-impl Drop for Index {
+impl Drop for Table {
     fn drop(&mut self) {
+        // After an error, Postgres closes the relations.
+        if std::thread::panicking() {
+            return;
+        }
         // SAFETY: closes what `open` has opened.
         unsafe {
-            if let Some(index) = self.index.get() {
+            for index in self.indexes.iter().filter_map(OnceCell::get) {
                 pg_sys::index_close(*index, KEEP_LOCK);
             }
-            pg_sys::table_close(self.table, KEEP_LOCK);
+            pg_sys::table_close(self.table, self.release);
         }
     }
 }

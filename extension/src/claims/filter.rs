@@ -1,12 +1,10 @@
-//! Says quickly that a message has no claim in the sealed tables of the ring. `sql/extension/compiled.sql` makes this filter.
+//! Says quickly that a message has no claim in the sealed tables of the ring. `sql/extension/filter.sql` makes this filter.
 
 use pgrx::pg_sys;
 
-use crate::probe::{Row, count_blocks, read_block};
-use crate::spi::Db;
-
-const LOCK: pg_sys::LOCKMODE = pg_sys::AccessShareLock as pg_sys::LOCKMODE;
-const KEEP_LOCK: pg_sys::LOCKMODE = pg_sys::NoLock as pg_sys::LOCKMODE;
+use crate::base::probe::{Row, Table};
+use crate::base::spi::Db;
+use crate::base::tables::FILTER;
 
 unsafe extern "C-unwind" {
     fn hash_bytes_extended(bytes: *const u8, length: i32, seed: u64) -> u64;
@@ -14,7 +12,7 @@ unsafe extern "C-unwind" {
 
 /// The filter, opened for look-ups.
 pub struct Filter {
-    table: pg_sys::Relation,
+    table: Table,
     rotated_at: i64,
     pages: pg_sys::BlockNumber,
 }
@@ -23,22 +21,17 @@ impl Filter {
     /// Opens the filter. `rotated_at` is the time of the last rotation, because a filter from before does not count. A number could come
     /// again after a dump was restored. Returns `None` if somebody is making the filter.
     pub fn open(db: &Db, rotated_at: i64) -> Option<Self> {
-        let table = db.relation(c"_inbox_filter");
-        // SAFETY: a script of an older version has not created the table, and a standby has no file for it.
-        unsafe {
-            if table == pg_sys::InvalidOid
-                || pg_sys::RecoveryInProgress()
-                || !pg_sys::ConditionalLockRelationOid(table, LOCK)
-            {
-                return None;
-            }
-            let table = pg_sys::table_open(table, KEEP_LOCK);
-            Some(Self {
-                table,
-                rotated_at,
-                pages: count_blocks(table),
-            })
+        // SAFETY: reads the state of the server. A standby has no file for an unlogged table.
+        if unsafe { pg_sys::RecoveryInProgress() } {
+            return None;
         }
+        // Whoever makes a new filter need not wait for this transaction.
+        let table = Table::open_briefly(db, &FILTER).ok()?;
+        Some(Self {
+            pages: table.final_blocks(),
+            table,
+            rotated_at,
+        })
     }
 
     /// Whether the claim is certainly in neither of the sealed tables.
@@ -57,8 +50,9 @@ impl Filter {
             let (hashes, _) = hashes.as_chunks();
             Some(hashes.binary_search(&(hash as u32).to_be_bytes()).is_err())
         };
-        // SAFETY: the table is open, and has this block.
-        unsafe { read_block(self.table, number, lacks_hash) }.unwrap_or_default()
+        self.table
+            .read_block(number, lacks_hash)
+            .unwrap_or_default()
     }
 }
 
@@ -66,11 +60,4 @@ impl Filter {
 fn hash(text: &str, seed: u64) -> u64 {
     // SAFETY: the function reads the bytes of the text.
     unsafe { hash_bytes_extended(text.as_ptr(), text.len() as i32, seed) }
-}
-
-impl Drop for Filter {
-    fn drop(&mut self) {
-        // SAFETY: closes what `open` has opened. Whoever makes a new filter need not wait for this transaction.
-        unsafe { pg_sys::table_close(self.table, LOCK) };
-    }
 }

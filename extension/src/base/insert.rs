@@ -3,59 +3,45 @@
 //! Takes the steps of `ExecInsert` in PostgreSQL's `nodeModifyTable.c` for `ON CONFLICT DO NOTHING`.
 //! Waiting for other transactions, and everything that is unusual, is left to a statement.
 
-use std::ffi::CStr;
 use std::ptr;
 
 use pgrx::pg_sys;
 
-use crate::spi::{Db, Value, value};
+use super::probe::Table;
+use super::spi::{Db, Value, value};
+use super::tables::Shape;
+use super::{Fast, require};
 
 const LOCK: pg_sys::LOCKMODE = pg_sys::RowExclusiveLock as pg_sys::LOCKMODE;
 const KEEP_LOCK: pg_sys::LOCKMODE = pg_sys::NoLock as pg_sys::LOCKMODE;
 
-/// A table, opened to insert rows.
-pub struct Table {
-    table: pg_sys::Relation,
+/// A claim table, opened to insert rows.
+pub struct Inserter {
+    target: Table,
     indexes: Vec<pg_sys::Relation>,
     row: *mut pg_sys::TupleTableSlot,
 }
 
-impl Table {
-    /// Opens a table with all its indexes. Returns `None` if only a statement can insert rows: if the user may not do so, or if
-    /// somebody has added an index, a trigger, a constraint or a policy. The locks are kept until the transaction ends.
-    pub fn open(
-        db: &Db,
-        table: &'static CStr,
-        indexes: &[&'static CStr],
-        foreign_keys: i32,
-    ) -> Option<Self> {
-        // SAFETY: the calls raise an error if a relation does not exist.
+impl Inserter {
+    /// Opens a table with all its indexes, unless somebody has changed it, or the user may not insert rows. The locks are kept until
+    /// the transaction ends.
+    pub fn open(db: &Db, shape: &'static Shape) -> Fast<Self> {
+        const INSERT: pg_sys::AclMode = pg_sys::ACL_INSERT as pg_sys::AclMode;
+        // SAFETY: the table is open and locked, and the indexes are its own.
         unsafe {
-            let relation = pg_sys::table_open(db.relation(table), LOCK);
-            let table = &*relation;
-            let all_indexes = pg_sys::RelationGetIndexList(relation);
-            // A foreign key has one trigger for INSERT, and one for UPDATE.
-            let triggers = table.trigdesc.as_ref().map_or(0, |it| it.numtriggers);
-            let is_simple = (*all_indexes).length == indexes.len() as i32
-                && triggers == 2 * foreign_keys
-                && !(*table.rd_rel).relrowsecurity
-                && (*(*table.rd_att).constr).num_check == 0
-                && !pg_sys::XactReadOnly
-                && pg_sys::pg_class_aclcheck(
-                    table.rd_id,
-                    pg_sys::GetUserId(),
-                    pg_sys::ACL_INSERT as pg_sys::AclMode,
-                ) == pg_sys::AclResult::ACLCHECK_OK;
-            pg_sys::list_free(all_indexes);
-            if !is_simple {
-                pg_sys::table_close(relation, KEEP_LOCK);
-                return None;
-            }
-            let open = |index: &&'static CStr| pg_sys::index_open(db.relation(index), LOCK);
-            Some(Self {
-                table: relation,
-                indexes: indexes.iter().map(open).collect(),
-                row: pg_sys::table_slot_create(relation, ptr::null_mut()),
+            require(!pg_sys::XactReadOnly)?;
+            let target = Table::lock(db, shape, pg_sys::RowExclusiveLock)?;
+            let layout = &target.layout;
+            let access = pg_sys::pg_class_aclcheck(layout.table, pg_sys::GetUserId(), INSERT);
+            require(layout.is_insertable && access == pg_sys::AclResult::ACLCHECK_OK)?;
+            Ok(Self {
+                indexes: layout
+                    .indexes
+                    .iter()
+                    .map(|index| pg_sys::index_open(*index, LOCK))
+                    .collect(),
+                row: pg_sys::table_slot_create(target.table, ptr::null_mut()),
+                target,
             })
         }
     }
@@ -80,7 +66,7 @@ impl Table {
             let token = pg_sys::SpeculativeInsertionLockAcquire(transaction);
             let command = pg_sys::GetCurrentCommandId(true);
             pg_sys::table_tuple_insert_speculative(
-                self.table,
+                self.target.table,
                 self.row,
                 command,
                 0,
@@ -88,7 +74,7 @@ impl Table {
                 token,
             );
             let is_new = self.indexes.iter().all(|index| self.insert_entry(*index)) && is_wanted();
-            pg_sys::table_tuple_complete_speculative(self.table, self.row, token, is_new);
+            pg_sys::table_tuple_complete_speculative(self.target.table, self.row, token, is_new);
             pg_sys::SpeculativeInsertionLockRelease(transaction);
             is_new
         }
@@ -122,7 +108,7 @@ impl Table {
                 values.as_mut_ptr(),
                 nulls.as_mut_ptr(),
                 &mut (*self.row).tts_tid,
-                self.table,
+                self.target.table,
                 unique_check,
                 false,
                 ptr::null_mut(),
@@ -132,7 +118,7 @@ impl Table {
     }
 }
 
-impl Drop for Table {
+impl Drop for Inserter {
     fn drop(&mut self) {
         // After an error, Postgres closes the relations.
         if std::thread::panicking() {
@@ -144,7 +130,6 @@ impl Drop for Table {
             for index in &self.indexes {
                 pg_sys::index_close(*index, KEEP_LOCK);
             }
-            pg_sys::table_close(self.table, KEEP_LOCK);
             pg_sys::CommandCounterIncrement();
         }
     }

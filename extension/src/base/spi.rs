@@ -1,4 +1,4 @@
-//! Runs SQL and opens tables on behalf of the extension's functions.
+//! Runs SQL on behalf of the extension's functions.
 //!
 //! Statements are prepared once in a session. `{s}` stands for the schema of the extension.
 //! Functions that users call name every object with its schema and use no operators, so that
@@ -9,11 +9,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::pg_sys::{self, BuiltinOid};
 use pgrx::{FromDatum, IntoDatum, PgLogLevel, PgSqlErrorCode, function_name};
+
+use super::Script;
 
 /// A statement with the types of its parameters. It must be a `static`, because its address
 /// identifies its plan.
@@ -41,45 +42,28 @@ type Plan = NonNull<pg_sys::_SPI_plan>;
 thread_local! {
     /// The plans of this session, by schema and statement.
     static PLANS: RefCell<HashMap<(pg_sys::Oid, usize), Plan>> = RefCell::default();
-    /// The oids of tables and indexes, with their schema and the address of their name.
-    static RELATIONS: RefCell<Vec<(pg_sys::Oid, *const c_char, pg_sys::Oid)>> = RefCell::default();
-}
-
-/// How many times a relation may have changed.
-static CHANGES: AtomicU64 = AtomicU64::new(0);
-
-/// Returns a number that changes whenever a relation may have changed, for example because its rows were moved.
-pub fn relation_changes() -> u64 {
-    CHANGES.load(Ordering::Relaxed)
-}
-
-/// Keeps `RELATIONS` up to date.
-pub fn register() {
-    /// Postgres calls this whenever a relation may have changed.
-    unsafe extern "C-unwind" fn forget_relations(_: pg_sys::Datum, _: pg_sys::Oid) {
-        CHANGES.fetch_add(1, Ordering::Relaxed);
-        // This also happens while the process exits and has no thread-local values any more.
-        let _ = RELATIONS.try_with(|relations| relations.borrow_mut().clear());
-    }
-    // SAFETY: the library is never unloaded.
-    unsafe {
-        pg_sys::CacheRegisterRelcacheCallback(Some(forget_relations), pg_sys::Datum::from(0_usize));
-    }
 }
 
 /// The database, for one function call.
 pub struct Db {
     schema: pg_sys::Oid,
+    script: Script,
     uses_spi: Cell<bool>,
 }
 
 impl Db {
-    /// Connects for a function of the extension.
+    /// Connects for a function that is the same in all scripts.
     pub fn connect(call: pg_sys::FunctionCallInfo) -> Self {
+        Self::of(Script::V3, call)
+    }
+
+    /// Connects for a function that follows the rules of this script.
+    pub fn of(script: Script, call: pg_sys::FunctionCallInfo) -> Self {
         // SAFETY: Postgres passes a valid call with its function.
         let schema = unsafe { pg_sys::get_func_namespace((*(*call).flinfo).fn_oid) };
         Self {
             schema,
+            script,
             uses_spi: Cell::new(false),
         }
     }
@@ -97,25 +81,14 @@ impl Db {
         self.schema
     }
 
-    /// Returns the oid of a table or index of the extension.
-    pub fn relation(&self, name: &'static CStr) -> pg_sys::Oid {
-        let known = RELATIONS.with_borrow(|relations| {
-            let is_same = |r: &&(_, _, _)| r.0 == self.schema && r.1 == name.as_ptr();
-            relations.iter().find(is_same).map(|r| r.2)
-        });
-        known.unwrap_or_else(|| {
-            // SAFETY: this looks a NUL-terminated name up in the system cache.
-            let relation = unsafe { pg_sys::get_relname_relid(name.as_ptr(), self.schema) };
-            RELATIONS.with_borrow_mut(|relations| {
-                relations.push((self.schema, name.as_ptr(), relation))
-            });
-            relation
-        })
+    pub fn script(&self) -> Script {
+        self.script
     }
 
     /// Runs a statement. At READ COMMITTED, it sees all that is committed.
     pub fn execute(&self, statement: &'static Statement, values: &[Value]) -> Rows {
         self.use_spi();
+        let _indexes = PreferIndexes::begin();
         let plan = self.plan(statement);
         let mut datums: Vec<_> = values
             .iter()
@@ -185,6 +158,24 @@ impl Drop for Db {
             // SAFETY: this ends the connection, also after an error.
             unsafe { pg_sys::SPI_finish() };
         }
+    }
+}
+
+/// Turns `enable_seqscan` off until it is dropped, as the SQL functions do. A plan that was made for a small table would otherwise
+/// keep reading all of it while it grows. This sets the variable, because SET takes as long as a lookup.
+struct PreferIndexes(bool);
+
+impl PreferIndexes {
+    fn begin() -> Self {
+        // SAFETY: a backend has one thread.
+        Self(unsafe { (&raw mut pg_sys::enable_seqscan).replace(false) })
+    }
+}
+
+impl Drop for PreferIndexes {
+    fn drop(&mut self) {
+        // SAFETY: a backend has one thread.
+        unsafe { pg_sys::enable_seqscan = self.0 };
     }
 }
 

@@ -1,0 +1,77 @@
+//! Lookups for the SQL functions. The statements are for tables with an unexpected shape.
+
+use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
+use pgrx::prelude::*;
+
+use crate::base::Fast;
+use crate::base::spi::{Db, Statement, value};
+use crate::claims::store::{Sequenced, processed_types};
+use crate::ordering::conditions::may_be_complete;
+use crate::ordering::declared::{Ordering, Sequence};
+use crate::ordering::records::Records;
+
+static FIND_BY_KEY: Statement = Statement::new(
+    "SELECT FROM {s}sequenced_message m \
+     WHERE m.message_type OPERATOR(pg_catalog.=) $1 AND m.idempotence_id OPERATOR(pg_catalog.=) $2 LIMIT 1",
+    &[TEXTOID, TEXTOID],
+);
+static FIND_BY_INSTANCE: Statement = Statement::new(
+    "SELECT FROM {s}sequenced_message m \
+     WHERE m.sequence_instance_id OPERATOR(pg_catalog.=) $1 AND ($2 IS NULL OR m.state OPERATOR(pg_catalog.=) $2) LIMIT 1",
+    &[INT8OID, TEXTOID],
+);
+
+/// `_inbox_is_stored(type, key)`
+#[pg_extern(sql = false)]
+fn inbox_is_stored_3(name: &str, id: &str, call: pg_sys::FunctionCallInfo) -> bool {
+    let db = Db::connect(call);
+    match Records::open(&db) {
+        Ok(records) => records.contains(name, id),
+        Err(_) => db.execute(&FIND_BY_KEY, &[value(name), value(id)]).len() == 1,
+    }
+}
+
+/// `_inbox_stores(instance, message_state)`
+#[pg_extern(sql = false)]
+fn inbox_stores_3(
+    instance: Option<i64>,
+    state: Option<&str>,
+    call: pg_sys::FunctionCallInfo,
+) -> bool {
+    let db = Db::connect(call);
+    instance.is_some_and(|instance| match Records::open(&db) {
+        Ok(records) => records.has_any(instance, state),
+        Err(_) => {
+            db.execute(&FIND_BY_INSTANCE, &[value(instance), value(state)])
+                .len()
+                == 1
+        }
+    })
+}
+
+/// `_inbox_processed_types(instance, types)`
+#[pg_extern(sql = false)]
+fn inbox_processed_types_3(
+    instance: i64,
+    types: Array<&str>,
+    call: pg_sys::FunctionCallInfo,
+) -> Vec<String> {
+    processed_types(&Db::connect(call), instance, types.iter().flatten())
+}
+
+/// `_inbox_may_be_complete(instance, sequence)`
+#[pg_extern(sql = false)]
+fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: pg_sys::FunctionCallInfo) -> bool {
+    let db = Db::connect(call);
+    let look_up = || -> Fast<bool> {
+        let sequence = Sequence::read(&db, sequence)?;
+        Ok(sequence.ordering != Ordering::Conditions
+            || may_be_complete(
+                &Records::open(&db)?,
+                &Sequenced::open(&db)?,
+                &sequence,
+                instance,
+            ))
+    };
+    look_up().unwrap_or(true)
+}

@@ -1,0 +1,28 @@
+//! The functions that `sql/extension/compiled.sql` declares. Each one tries its fast path, and otherwise calls SQL.
+
+mod claims;
+mod lookups;
+mod receive;
+mod released;
+
+use crate::base::spi::keeps_snapshot;
+use crate::base::{Fast, UseSql, require};
+use crate::claims::store::is_reserved;
+use crate::counters::NAME_BYTES;
+
+/// The longest message id, in bytes. `_inbox_check_key()` has the same limit.
+const ID_BYTES: usize = 1024;
+
+/// SQL raises the errors for all other keys.
+fn valid_key<'a>(name: Option<&'a str>, id: Option<&'a str>) -> Fast<(&'a str, &'a str)> {
+    let (name, id) = name.zip(id).ok_or(UseSql)?;
+    require((1..=NAME_BYTES).contains(&name.len()) && !is_reserved(name))?;
+    require((1..=ID_BYTES).contains(&id.len()))?;
+    Ok((name, id))
+}
+
+/// Returns the key if compiled code may claim it. Only SQL knows what to do with an older snapshot.
+fn simple_key<'a>(name: Option<&'a str>, id: Option<&'a str>) -> Fast<(&'a str, &'a str)> {
+    require(!keeps_snapshot())?;
+    valid_key(name, id)
+}

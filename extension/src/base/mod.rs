@@ -1,0 +1,27 @@
+//! Access to Postgres: statements, and tables without a statement.
+
+pub mod insert;
+pub mod nowait;
+pub mod probe;
+pub mod shape;
+pub mod spi;
+pub mod tables;
+
+/// The fast path does not apply. It has made no claim, and the SQL function must do the work.
+pub struct UseSql;
+
+/// The result of a fast path.
+pub type Fast<T> = Result<T, UseSql>;
+
+/// Leaves the call to SQL unless the condition holds.
+pub fn require(condition: bool) -> Fast<()> {
+    condition.then_some(()).ok_or(UseSql)
+}
+
+/// The version of the calling script: 0.3.0, 0.4.0 or 0.5.0. The number at the end of a symbol tells it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Script {
+    V3,
+    V4,
+    V5,
+}

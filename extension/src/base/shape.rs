@@ -1,0 +1,286 @@
+//! Validates a table against its expected shape. This is the only way in which the library finds a table or an index.
+//!
+//! A DBA can change any table. The executor adapts to that, but direct access would read the wrong bytes, or miss claims. A table is
+//! therefore validated while it is locked, and again whenever Postgres has invalidated its entry in the relation cache.
+
+use std::cell::RefCell;
+use std::ffi::CStr;
+use std::ptr;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use pgrx::pg_sys::{self, AttrNumber, Oid};
+use pgrx::{PgRelation, PgSqlErrorCode};
+
+use super::spi::{Db, keeps_snapshot, raise};
+use super::tables::{BY_KEY, Claims, INSTANCES, Shape};
+use super::{Fast, Script, UseSql, require};
+
+/// Where a valid table has the parts of its shape.
+pub struct Layout {
+    pub table: Oid,
+    /// The expected columns that the calling script has.
+    columns: Vec<(&'static CStr, AttrNumber)>,
+    /// In the order of the shape.
+    pub indexes: Vec<Oid>,
+    /// An index was built over updated rows, and lacks the versions that an older snapshot sees.
+    needs_new_snapshot: bool,
+    /// INSERT would only write the row, and one entry into each of these indexes.
+    pub is_insertable: bool,
+}
+
+impl Layout {
+    pub fn column(&self, name: &CStr) -> Option<AttrNumber> {
+        self.columns.iter().find(|it| it.0 == name).map(|it| it.1)
+    }
+}
+
+/// The result of a validation. A table without a layout is not valid.
+#[derive(Clone)]
+struct Verdict {
+    key: (*const Shape, Oid, Script),
+    table: Oid,
+    layout: Option<Rc<Layout>>,
+}
+
+thread_local! {
+    static VERDICTS: RefCell<Vec<Verdict>> = RefCell::default();
+}
+
+static CHANGES: AtomicU64 = AtomicU64::new(0);
+
+/// Returns a number that changes whenever a relation may have changed, for example because its rows were moved.
+pub fn relation_changes() -> u64 {
+    CHANGES.load(Ordering::Relaxed)
+}
+
+/// Subscribes to invalidations. Adding, dropping or replacing an index also invalidates its table.
+pub fn register() {
+    unsafe extern "C-unwind" fn forget(_: pg_sys::Datum, changed: Oid) {
+        CHANGES.fetch_add(1, Ordering::Relaxed);
+        let is_unchanged = |it: &Verdict| changed != pg_sys::InvalidOid && changed != it.table;
+        // This also happens while the process exits and has no thread-local values any more.
+        let _ = VERDICTS.try_with(|verdicts| verdicts.borrow_mut().retain(is_unchanged));
+    }
+    // SAFETY: the library is never unloaded.
+    unsafe { pg_sys::CacheRegisterRelcacheCallback(Some(forget), pg_sys::Datum::null()) };
+}
+
+/// Locks a table with `lock`, and returns its layout. Raises an error for a claim table without its unique key.
+pub fn validate(db: &Db, shape: &'static Shape, lock: impl Fn(Oid) -> bool) -> Fast<Rc<Layout>> {
+    let key = (ptr::from_ref(shape), db.schema(), db.script());
+    let known = || VERDICTS.with_borrow(|all| all.iter().find(|it| it.key == key).cloned());
+    let table = known().map_or_else(|| find(db, shape), |verdict| verdict.table);
+    require(table != pg_sys::InvalidOid && lock(table))?;
+    // Taking the lock has processed the invalidations of whoever had it before.
+    let layout = match known() {
+        Some(verdict) => verdict.layout,
+        None => {
+            let changes = relation_changes();
+            require(find(db, shape) == table)?;
+            let layout = inspect(db, shape, table).map(Rc::new);
+            if changes == relation_changes() {
+                let layout = layout.clone();
+                VERDICTS.with_borrow_mut(|all| all.push(Verdict { key, table, layout }));
+            }
+            layout
+        }
+    };
+    layout
+        .filter(|it| !(it.needs_new_snapshot && keeps_snapshot()))
+        .ok_or(UseSql)
+}
+
+fn find(db: &Db, shape: &Shape) -> Oid {
+    // SAFETY: looks a NUL-terminated name up in the system cache.
+    unsafe { pg_sys::get_relname_relid(shape.name.as_ptr(), db.schema()) }
+}
+
+fn inspect(db: &Db, shape: &Shape, id: Oid) -> Option<Layout> {
+    // SAFETY: the table exists and is locked.
+    let table = unsafe { PgRelation::open(id) };
+    // SAFETY: each relation has its row of pg_class.
+    let class = unsafe { &*table.rd_rel };
+    if !table.is_table() || class.relam != pg_sys::HEAP_TABLE_AM_OID || class.relhassubclass {
+        return None;
+    }
+    let indexes = table.indices(pg_sys::AccessShareLock as pg_sys::LOCKMODE);
+    let indexes: Vec<_> = indexes.map(|index| Index::inspect(&index)).collect();
+    let keys = shape
+        .indexes
+        .iter()
+        .map(|key| key.iter().map(|name| column_number(id, name)).collect());
+    let keys: Vec<Vec<_>> = keys.collect::<Option<_>>()?;
+    if shape.claims.is_some() && !indexes.iter().any(|index| index.enforces(&keys[BY_KEY])) {
+        raise_missing_key(shape);
+    }
+
+    let expected = shape
+        .columns
+        .iter()
+        .filter(|(.., since)| *since <= db.script());
+    let columns = expected.map(|&(name, kind, _)| {
+        Some((
+            name,
+            column_number(id, name).filter(|number| has_type(&table, *number, kind))?,
+        ))
+    });
+    let columns: Vec<_> = columns.collect::<Option<_>>()?;
+    let used = keys.iter().map(|key| {
+        indexes
+            .iter()
+            .find(|index| index.searchable.starts_with(key))
+    });
+    let used: Vec<_> = used.collect::<Option<_>>()?;
+    let is_insertable = shape.claims.as_ref().is_some_and(|claims| {
+        used.len() == indexes.len()
+            && used.iter().all(|index| index.is_plain)
+            && columns
+                .iter()
+                .zip(1..)
+                .all(|(column, place)| column.1 == place)
+            && has_original_columns(&table, shape, claims)
+            && has_original_constraints(db, &table, claims)
+    });
+    Some(Layout {
+        table: id,
+        columns,
+        indexes: used.iter().map(|index| index.id).collect(),
+        needs_new_snapshot: used.iter().any(|index| index.needs_new_snapshot),
+        is_insertable,
+    })
+}
+
+/// The scripts before 0.5.0 would grant every claim.
+fn raise_missing_key(shape: &Shape) -> ! {
+    raise(
+        PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
+        &format!(
+            "claim table {} has no unique key",
+            shape.name.to_string_lossy()
+        ),
+        "The inbox cannot detect duplicates without it.",
+        "Add the primary key again.",
+    )
+}
+
+fn column_number(table: Oid, name: &CStr) -> Option<AttrNumber> {
+    // SAFETY: looks a NUL-terminated name up in the system cache.
+    Some(unsafe { pg_sys::get_attnum(table, name.as_ptr()) }).filter(|number| *number > 0)
+}
+
+/// Whether a column stores values of this type, or of a domain over it.
+fn has_type(table: &PgRelation, number: AttrNumber, kind: Oid) -> bool {
+    table
+        .tuple_desc()
+        .get(number as usize - 1)
+        .is_some_and(|column| {
+            // SAFETY: the type of a column exists.
+            let base_type = unsafe { pg_sys::getBaseType(column.atttypid) };
+            base_type == kind && column.attgenerated == 0 && compares_bytes(column.attcollation)
+        })
+}
+
+fn compares_bytes(collation: Oid) -> bool {
+    // SAFETY: the collation belongs to a locked relation.
+    collation == pg_sys::InvalidOid || unsafe { pg_sys::get_collation_isdeterministic(collation) }
+}
+
+/// Whether nobody has added a column, or changed a type, a default or NOT NULL.
+fn has_original_columns(table: &PgRelation, shape: &Shape, claims: &Claims) -> bool {
+    let columns = table.tuple_desc();
+    // SAFETY: the table has the column. The node is only cast after its tag was checked.
+    let has_clock = || unsafe {
+        let default = pg_sys::build_column_default(table.as_ptr(), claims.time_column as i32 + 1);
+        pgrx::is_a(default, pg_sys::NodeTag::T_FuncExpr)
+            && (*default.cast::<pg_sys::FuncExpr>()).funcid == pg_sys::F_CLOCK_TIMESTAMP.into()
+    };
+    columns.len() == shape.columns.len()
+        && columns.iter().enumerate().all(|(place, column)| {
+            (column.atttypid, column.atttypmod) == (shape.columns[place].1, -1)
+                && column.attnotnull == (place <= claims.time_column)
+                && column.atthasdef == (place == claims.time_column)
+        })
+        && has_clock()
+}
+
+/// Whether nobody has added a constraint, a trigger, a rule or row security.
+fn has_original_constraints(db: &Db, table: &PgRelation, claims: &Claims) -> bool {
+    let instances = find(db, &INSTANCES);
+    // SAFETY: the relation is open, and pointers that can be null are checked.
+    unsafe {
+        let triggers = table.trigdesc.as_ref().map_or(&[][..], |it| {
+            std::slice::from_raw_parts(it.triggers, it.numtriggers as usize)
+        });
+        // A foreign key has one trigger for INSERT, and one for UPDATE.
+        triggers.len() == 2 * usize::from(claims.references_instance)
+            && triggers
+                .iter()
+                .all(|it| it.tgisinternal && it.tgconstrrelid == instances)
+            && table.rd_rules.is_null()
+            && (*table.rd_rel).relchecks == 0
+            && !(*table.rd_rel).relrowsecurity
+            && !(*table.rd_rel).relispartition
+    }
+}
+
+/// What an index is good for. The default is good for nothing.
+#[derive(Default)]
+struct Index {
+    id: Oid,
+    /// The leading columns that are in ascending order, with the usual operators.
+    searchable: Vec<AttrNumber>,
+    /// The columns that it keeps unique, if any.
+    unique: Vec<AttrNumber>,
+    /// All its columns are searchable, and it has no constraint that the executor checks.
+    is_plain: bool,
+    needs_new_snapshot: bool,
+}
+
+impl Index {
+    fn inspect(index: &PgRelation) -> Self {
+        const FAMILIES: [Oid; 3] = [
+            pg_sys::TEXT_BTREE_FAM_OID,
+            pg_sys::INTEGER_BTREE_FAM_OID,
+            pg_sys::BYTEA_BTREE_FAM_OID,
+        ];
+        // SAFETY: the relation is an open index. Its arrays have one element for each key column.
+        unsafe {
+            let is_partial = !pg_sys::RelationGetIndexPredicate(index.as_ptr()).is_null();
+            let definition = &*index.rd_index;
+            if is_partial || !definition.indisvalid || (*index.rd_rel).relam != pg_sys::BTREE_AM_OID
+            {
+                return Self::default();
+            }
+            let key = definition
+                .indkey
+                .values
+                .as_slice(definition.indnkeyatts as usize);
+            let is_searchable = |&place: &usize| {
+                key[place] > 0 // not an expression
+                    && FAMILIES.contains(&*index.rd_opfamily.add(place))
+                    && *index.rd_indoption.add(place) == 0
+                    && compares_bytes(*index.rd_indcollation.add(place))
+            };
+            let searchable = (0..key.len()).take_while(is_searchable).count();
+            Self {
+                id: index.oid(),
+                searchable: key[..searchable].to_vec(),
+                unique: if definition.indisunique {
+                    key.to_vec()
+                } else {
+                    Vec::new()
+                },
+                is_plain: searchable == definition.indnatts as usize
+                    && definition.indimmediate
+                    && !definition.indisexclusion,
+                needs_new_snapshot: definition.indcheckxmin,
+            }
+        }
+    }
+
+    /// Whether it keeps exactly these columns unique, in any order.
+    fn enforces(&self, key: &[AttrNumber]) -> bool {
+        self.unique.len() == key.len() && key.iter().all(|column| self.unique.contains(column))
+    }
+}

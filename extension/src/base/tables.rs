@@ -1,0 +1,184 @@
+//! What the library expects of each table that it accesses without a statement. `shape` compares that with the catalog.
+
+use std::ffi::CStr;
+
+use pgrx::pg_sys::{
+    BOOLOID, BYTEAOID, INT4OID, INT8ARRAYOID, INT8OID, INTERVALOID, JSONBOID, Oid, TEXTARRAYOID,
+    TEXTOID, TIMESTAMPTZOID, UUIDOID,
+};
+
+use super::Script::{self, V3, V4, V5};
+
+/// An expected table. It must be a `static`, because its address identifies it.
+pub struct Shape {
+    pub name: &'static CStr,
+    /// Name, type, and the first script that has the column.
+    pub columns: &'static [(&'static CStr, Oid, Script)],
+    /// The leading columns of each index. The name of an index does not matter.
+    pub indexes: &'static [&'static [&'static CStr]],
+    pub claims: Option<Claims>,
+}
+
+/// The library also inserts into a claim table. Its shape lists all columns in order, and the unique key first.
+pub struct Claims {
+    /// The place of the only column with a default, `clock_timestamp()`. Later columns are nullable.
+    pub time_column: usize,
+    pub references_instance: bool,
+}
+
+/// The first index of a table.
+pub const BY_KEY: usize = 0;
+/// The second index of [`INSTANCE_CLAIMS`] and [`MESSAGES`].
+pub const BY_INSTANCE: usize = 1;
+/// The second index of [`INSTANCES`].
+pub const BY_CONTEXT: usize = 1;
+
+pub static SETTINGS: Shape = Shape {
+    name: c"inbox_setting",
+    columns: &[(c"name", TEXTOID, V4), (c"value", TEXTOID, V4)],
+    indexes: &[&[c"name"]],
+    claims: None,
+};
+
+pub static SEQUENCES: Shape = Shape {
+    name: c"sequence_type",
+    columns: &[
+        (c"name", TEXTOID, V3),
+        (c"retention", INTERVALOID, V3),
+        (c"ordering", TEXTOID, V3),
+        (c"recording_until", TIMESTAMPTZOID, V3),
+        (c"required_types", TEXTARRAYOID, V3),
+        (c"options", TEXTARRAYOID, V5),
+        (c"was_stream", BOOLOID, V5),
+    ],
+    indexes: &[&[c"name"]],
+    claims: None,
+};
+
+pub static MESSAGE_TYPES: Shape = Shape {
+    name: c"sequence_message_type",
+    columns: &[
+        (c"message_type", TEXTOID, V3),
+        (c"sequence_name", TEXTOID, V3),
+        (c"predecessors", TEXTARRAYOID, V3),
+    ],
+    indexes: &[&[c"message_type"]],
+    claims: None,
+};
+
+pub static INSTANCES: Shape = Shape {
+    name: c"sequence_instance",
+    columns: &[
+        (c"id", INT8OID, V3),
+        (c"name", TEXTOID, V3),
+        (c"context_id", TEXTOID, V3),
+        (c"state", TEXTOID, V3),
+        (c"next_position", INT8OID, V3),
+    ],
+    indexes: &[&[c"id"], &[c"name", c"context_id"]],
+    claims: None,
+};
+
+pub static MESSAGES: Shape = Shape {
+    name: c"sequenced_message",
+    columns: &[
+        (c"message_type", TEXTOID, V3),
+        (c"idempotence_id", TEXTOID, V3),
+        (c"sequence_instance_id", INT8OID, V3),
+        (c"state", TEXTOID, V3),
+    ],
+    indexes: &[
+        &[c"message_type", c"idempotence_id"],
+        &[c"sequence_instance_id", c"state"],
+    ],
+    claims: None,
+};
+
+pub static INSTANCE_CLAIMS: Shape = Shape {
+    name: c"sequential_inbox_idempotence",
+    columns: &[
+        (c"message_type", TEXTOID, V3),
+        (c"idempotence_id", TEXTOID, V3),
+        (c"sequence_instance_id", INT8OID, V3),
+        (c"created_at", TIMESTAMPTZOID, V3),
+        (c"processed_at", TIMESTAMPTZOID, V3),
+        (c"attempts", INT4OID, V3),
+    ],
+    indexes: &[
+        &[c"message_type", c"idempotence_id"],
+        &[c"sequence_instance_id", c"message_type"],
+    ],
+    claims: Some(Claims {
+        time_column: 3,
+        references_instance: true,
+    }),
+};
+
+pub static RING: Shape = Shape {
+    name: c"inbox_claim_ring",
+    columns: &[
+        (c"generation", INT8OID, V3),
+        (c"sealed_at", TIMESTAMPTZOID, V3),
+        (c"salt", UUIDOID, V4),
+        (c"runs", INT8ARRAYOID, V4),
+    ],
+    indexes: &[&[c"generation"]],
+    claims: None,
+};
+
+pub static RING_CLAIMS: [Shape; 3] = [
+    ring_claims(c"inbox_claim_0"),
+    ring_claims(c"inbox_claim_1"),
+    ring_claims(c"inbox_claim_2"),
+];
+
+const fn ring_claims(name: &'static CStr) -> Shape {
+    Shape {
+        name,
+        columns: &[
+            (c"consumer", TEXTOID, V3),
+            (c"message_id", TEXTOID, V3),
+            (c"claimed_at", TIMESTAMPTZOID, V3),
+            (c"attributes", JSONBOID, V3),
+            (c"processed_at", TIMESTAMPTZOID, V3),
+            (c"attempts", INT4OID, V3),
+        ],
+        indexes: &[&[c"consumer", c"message_id"]],
+        claims: Some(Claims {
+            time_column: 2,
+            references_instance: false,
+        }),
+    }
+}
+
+#[rustfmt::skip]
+pub static RUNS: [Shape; 20] = [
+    run(c"inbox_packed_0"), run(c"inbox_packed_1"), run(c"inbox_packed_2"), run(c"inbox_packed_3"),
+    run(c"inbox_packed_4"), run(c"inbox_packed_5"), run(c"inbox_packed_6"), run(c"inbox_packed_7"),
+    run(c"inbox_packed_8"), run(c"inbox_packed_9"), run(c"inbox_packed_10"), run(c"inbox_packed_11"),
+    run(c"inbox_packed_12"), run(c"inbox_packed_13"), run(c"inbox_packed_14"), run(c"inbox_packed_15"),
+    run(c"inbox_packed_16"), run(c"inbox_packed_17"), run(c"inbox_packed_18"), run(c"inbox_packed_19"),
+];
+
+const fn run(name: &'static CStr) -> Shape {
+    Shape {
+        name,
+        columns: &[(c"page", INT8OID, V4), (c"hashes", BYTEAOID, V4)],
+        indexes: &[&[c"page"]],
+        claims: None,
+    }
+}
+
+pub static RETURNED: Shape = Shape {
+    name: c"inbox_claim_returned",
+    columns: &[(c"hash", BYTEAOID, V4), (c"generation", INT8OID, V4)],
+    indexes: &[&[c"hash"]],
+    claims: None,
+};
+
+pub static FILTER: Shape = Shape {
+    name: c"_inbox_filter",
+    columns: &[(c"page", BYTEAOID, V4)],
+    indexes: &[],
+    claims: None,
+};

@@ -1,0 +1,6 @@
+//! Claims, as in `sql/claims`. The other layers only see `store`.
+
+mod filter;
+mod packed;
+mod ring;
+pub mod store;

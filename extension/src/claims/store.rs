@@ -1,0 +1,204 @@
+//! Only this module knows where a claim lives. `sql/claims/store.sql` has the rules.
+
+use std::collections::HashSet;
+
+use pgrx::datum::clock_timestamp;
+use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID, TIMESTAMPTZOID};
+use pgrx::prelude::*;
+
+use super::ring::Ring;
+use crate::base::insert::Inserter;
+use crate::base::probe::{Key, Row, Table};
+use crate::base::spi::{Db, Statement, value};
+use crate::base::tables::{BY_INSTANCE, BY_KEY, INSTANCE_CLAIMS};
+use crate::base::{Fast, Script, require};
+use crate::settings::claim_retention;
+use crate::statistics::{Kind, Wait};
+
+/// Keeps a message type apart from a plain consumer of the same name in the ring.
+const STREAM_PREFIX: char = '\u{1}';
+
+static INSERT: Statement = Statement::new(
+    "INSERT INTO {s}sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at) \
+     VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING",
+    &[TEXTOID, TEXTOID, INT8OID, TIMESTAMPTZOID],
+);
+
+/// Whether a name could collide with that of a stream.
+pub fn is_reserved(name: &str) -> bool {
+    name.starts_with(STREAM_PREFIX)
+}
+
+fn stream_name(message_type: &str) -> String {
+    format!("{STREAM_PREFIX}{message_type}")
+}
+
+/// Whether another open transaction seems to have the claim of a plain consumer.
+pub fn is_plain_in_flight(db: &Db, consumer: &str, id: &str) -> Fast<bool> {
+    Ok(Ring::enter(db)?.is_in_flight(consumer, id))
+}
+
+/// Claims a message for a plain consumer. Returns false for a duplicate.
+pub fn claim_plain(db: &Db, consumer: &str, id: &str) -> Fast<bool> {
+    claim_in_ring(db, consumer, id, (Kind::Consumer, consumer))
+}
+
+fn claim_in_ring(db: &Db, name: &str, id: &str, (kind, waiter): (Kind, &str)) -> Fast<bool> {
+    let ring = Ring::enter(db)?;
+    if ring.is_sealed(name, id)? {
+        return Ok(false);
+    }
+    Ok(ring.insert_new(name, &[id], || true) == 1 || {
+        let _wait = Wait::begin_if(kind, waiter, || ring.is_in_flight(name, id));
+        ring.insert(name, id)
+    })
+}
+
+/// Claims many messages for a plain consumer. Returns those that are not duplicates.
+pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<String>> {
+    let ring = Ring::enter(db)?;
+    // Two batches cannot deadlock, because both take the messages in the same order.
+    let mut sorted = ids.to_vec();
+    sorted.sort_unstable();
+    sorted.dedup();
+    let mut unknown = Vec::with_capacity(sorted.len());
+    for id in sorted {
+        if !ring.is_sealed(consumer, id)? {
+            unknown.push(id);
+        }
+    }
+    let (new, others) = unknown.split_at(ring.insert_new(consumer, &unknown, || true));
+    let mut claimed: HashSet<String> = new.iter().map(|id| (*id).to_owned()).collect();
+    if !others.is_empty() {
+        let _wait = Wait::begin(Kind::Consumer, consumer, || {
+            others
+                .iter()
+                .filter(|id| ring.is_in_flight(consumer, id))
+                .count()
+        });
+        let inserted = ring.insert_many(consumer, others);
+        claimed.extend((0..inserted.len()).filter_map(|row| inserted.get::<String>(row, 0)));
+    }
+    Ok(claimed)
+}
+
+/// Where a sequence keeps new claims.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Home {
+    /// With their instance.
+    Instance,
+    /// The same, but the ring may have older ones, from an earlier declaration as a stream.
+    InstanceAfterRing,
+    Ring,
+    /// In the ring, and with their instance, because they must outlive the ring.
+    Both,
+}
+
+impl Home {
+    pub fn of_position_sequence(db: &Db, has_final_type: bool, retention: Interval) -> Fast<Self> {
+        Ok(match db.script() {
+            Script::V3 => Self::Instance,
+            _ if has_final_type => Self::InstanceAfterRing,
+            Script::V5 if retention > claim_retention(db)? => Self::Both,
+            _ => Self::Ring,
+        })
+    }
+
+    pub fn is_of_stream(self) -> bool {
+        matches!(self, Self::Ring | Self::Both)
+    }
+}
+
+/// The claims of sequenced messages.
+pub struct Sequenced<'a> {
+    db: &'a Db,
+    table: Table,
+}
+
+impl<'a> Sequenced<'a> {
+    pub fn open(db: &'a Db) -> Fast<Self> {
+        Table::open(db, &INSTANCE_CLAIMS).map(|table| Self { db, table })
+    }
+
+    /// Whether an instance has the claim. Check this before claiming a message of a stream.
+    pub fn is_with_instance(&self, message_type: &str, id: &str) -> bool {
+        self.table
+            .contains(BY_KEY, [Key::Text(message_type), Key::Text(id)])
+    }
+
+    /// Whether another open transaction seems to have claimed the message for an instance.
+    pub fn is_in_flight(&self, message_type: &str, id: &str) -> bool {
+        self.table
+            .is_in_flight([Key::Text(message_type), Key::Text(id)])
+    }
+
+    /// Whether a message of this type is processed in the instance.
+    pub fn has_processed(&self, instance: i64, message_type: &str) -> bool {
+        let key = [Key::Bigint(instance), Key::Text(message_type)];
+        let processed_at = |claim: &Row| claim.get::<TimestampWithTimeZone>(c"processed_at");
+        self.table.read(BY_INSTANCE, key, processed_at).is_some()
+    }
+
+    /// Claims a message whose home is its instance, without marking it as processed. Returns false for a duplicate.
+    pub fn claim(&self, message_type: &str, id: &str, instance: i64) -> bool {
+        let values = [value(message_type), value(id), value(instance), None];
+        self.db.execute(&INSERT, &values).len() == 1
+    }
+
+    /// Claims a message that is processed now. The caller has locked the instance. A duplicate is left to SQL.
+    pub fn claim_processed(
+        &self,
+        home: Home,
+        message_type: &str,
+        id: &str,
+        instance: i64,
+    ) -> Fast<()> {
+        let name = || stream_name(message_type);
+        require(match home {
+            Home::Instance => true,
+            Home::InstanceAfterRing => !Ring::enter(self.db)?.contains(&name(), id)?,
+            Home::Ring | Home::Both => {
+                claim_in_ring(self.db, &name(), id, (Kind::Sequence, message_type))?
+            }
+        })?;
+        require(home == Home::Ring || self.insert_processed(message_type, id, instance))
+    }
+
+    fn insert_processed(&self, message_type: &str, id: &str, instance: i64) -> bool {
+        let (instance, now) = (value(instance), value(clock_timestamp()));
+        // The foreign key needs no check, because this transaction has locked the instance.
+        Inserter::open(self.db, &INSTANCE_CLAIMS)
+            .is_ok_and(|claims| claims.insert([message_type, id], &[instance, now, now], || true))
+            || self
+                .db
+                .execute(&INSERT, &[value(message_type), value(id), instance, now])
+                .len()
+                == 1
+    }
+
+    /// Claims a message of a stream that has no instance, if it is still wanted once nobody else can claim it. Otherwise, no trace
+    /// remains that another transaction would wait for.
+    pub fn claim_if(&self, message_type: &str, id: &str, is_wanted: impl Fn() -> bool) -> Fast<()> {
+        let (ring, name) = (Ring::enter(self.db)?, stream_name(message_type));
+        require(!ring.is_sealed(&name, id)? && ring.insert_new(&name, &[id], is_wanted) == 1)
+    }
+}
+
+/// Of these message types, returns those that have a processed message in an instance.
+pub fn processed_types<'a>(
+    db: &Db,
+    instance: i64,
+    types: impl Iterator<Item = &'a str>,
+) -> Vec<String> {
+    static FIND: Statement = Statement::new(
+        "SELECT FROM {s}sequential_inbox_idempotence c WHERE c.sequence_instance_id OPERATOR(pg_catalog.=) $1 \
+             AND c.message_type OPERATOR(pg_catalog.=) $2 AND c.processed_at IS NOT NULL LIMIT 1",
+        &[INT8OID, TEXTOID],
+    );
+    let claims = Sequenced::open(db);
+    let is_processed = |name: &&str| match &claims {
+        Ok(claims) => claims.has_processed(instance, name),
+        Err(_) => db.execute(&FIND, &[value(instance), value(*name)]).len() == 1,
+    };
+    types.filter(is_processed).map(str::to_owned).collect()
+}

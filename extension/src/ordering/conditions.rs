@@ -1,0 +1,65 @@
+//! Ordering by release conditions.
+
+use super::declared::Sequence;
+use super::{Declaration, Inbox, Message, Records};
+use crate::base::{Fast, require};
+use crate::claims::store::{Home, Sequenced};
+
+/// Claims the message if all types that its condition names are processed. Returns its instance, which is locked.
+pub(super) fn receive(
+    inbox: &Inbox<'_>,
+    declared: &Declaration,
+    message: &Message<'_>,
+) -> Fast<i64> {
+    let Message {
+        message_type,
+        id,
+        context,
+        ..
+    } = *message;
+    let Declaration {
+        sequence,
+        predecessors,
+    } = declared;
+    let is_next = |instance| {
+        predecessors
+            .iter()
+            .all(|it| inbox.claims.has_processed(instance, it))
+    };
+    let instance = match inbox.instances.find(sequence, context) {
+        Some((instance, _)) => {
+            require(is_next(instance))?;
+            inbox.instances.lock_and_advance(instance, None)?;
+            require(is_next(instance))?;
+            instance
+        }
+        None => {
+            require(predecessors.is_empty())?;
+            inbox
+                .instances
+                .create(sequence, context, None, Home::Instance)?
+        }
+    };
+    inbox
+        .claims
+        .claim_processed(Home::Instance, message_type, id, instance)?;
+    inbox
+        .records
+        .resolve_failure(message_type, id, Some(instance));
+    if may_be_complete(&inbox.records, &inbox.claims, sequence, instance) {
+        inbox.instances.release_successors(instance);
+    }
+    Ok(instance)
+}
+
+/// False: the instance stores nothing, and is certainly not complete.
+pub fn may_be_complete(
+    records: &Records<'_>,
+    claims: &Sequenced<'_>,
+    sequence: &Sequence,
+    instance: i64,
+) -> bool {
+    // The types that are declared last are usually the ones that are missing.
+    let mut types = sequence.required_types.iter().rev();
+    records.has_any(instance, None) || types.all(|name| claims.has_processed(instance, name))
+}

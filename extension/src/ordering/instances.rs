@@ -1,0 +1,115 @@
+//! Sequence instances: finding, creating and locking them.
+
+use pgrx::pg_sys;
+use pgrx::pg_sys::BuiltinOid::{BOOLOID, INT8OID, INTERVALOID, TEXTOID};
+
+use super::declared::Sequence;
+use crate::base::probe::{Key, Row, Table};
+use crate::base::spi::{Db, Statement, value};
+use crate::base::tables::{BY_CONTEXT, BY_KEY, INSTANCES};
+use crate::base::{Fast, Script, UseSql, require};
+use crate::claims::store::Home;
+
+static CREATE_INSTANCE: Statement = Statement::new(
+    "INSERT INTO {s}sequence_instance (name, context_id, retain_until, next_position) \
+     VALUES ($1, $2, CASE WHEN $5 THEN 'infinity' \
+         ELSE pg_catalog.clock_timestamp() OPERATOR(pg_catalog.+) $3 END, $4) \
+     ON CONFLICT DO NOTHING \
+     RETURNING id",
+    &[TEXTOID, TEXTOID, INTERVALOID, INT8OID, BOOLOID],
+);
+static LOCK_INSTANCE: Statement = Statement::new(
+    "UPDATE {s}sequence_instance i SET next_position = i.next_position OPERATOR(pg_catalog.+) 1 \
+     WHERE i.id OPERATOR(pg_catalog.=) $1 AND i.state OPERATOR(pg_catalog.=) 'OPEN' \
+         AND (i.next_position OPERATOR(pg_catalog.=) $2 OR i.next_position IS NULL AND $2 IS NULL) \
+         AND i.processed_ahead OPERATOR(pg_catalog.=) '{}'",
+    &[INT8OID, INT8OID],
+);
+static STEP_BACK: Statement = Statement::new(
+    "UPDATE {s}sequence_instance i SET next_position = i.next_position OPERATOR(pg_catalog.-) 1 \
+     WHERE i.id OPERATOR(pg_catalog.=) $1",
+    &[INT8OID],
+);
+static RELEASE_SUCCESSORS: Statement =
+    Statement::new("SELECT {s}_inbox_message_has_passed($1)", &[INT8OID]);
+/// The same for the script of 0.3.0.
+static RELEASE_SUCCESSORS_3: Statement = Statement::new(
+    "SELECT {s}_inbox_release_successors(i) FROM {s}sequence_instance i WHERE i.id = $1",
+    &[INT8OID],
+);
+
+/// Returns the name of an instance's sequence.
+pub fn sequence_of(db: &Db, instance: i64) -> Fast<String> {
+    let instances = Table::open(db, &INSTANCES)?;
+    instances
+        .read(BY_KEY, [Key::Bigint(instance)], |row| row.get(c"name"))
+        .ok_or(UseSql)
+}
+
+pub struct Instances<'a> {
+    db: &'a Db,
+    table: Table,
+}
+
+impl<'a> Instances<'a> {
+    /// Opens the table with the lock that keeps all declarations as they are until the transaction ends.
+    pub fn lock_declarations(db: &'a Db) -> Fast<Self> {
+        Table::lock(db, &INSTANCES, pg_sys::RowExclusiveLock).map(|table| Self { db, table })
+    }
+
+    /// Returns the instance of a context, and its next position.
+    pub fn find(&self, sequence: &Sequence, context: &str) -> Option<(i64, Option<i64>)> {
+        let key = [Key::Text(&sequence.name), Key::Text(context)];
+        self.table.read(BY_CONTEXT, key, |row| {
+            Some((row.get(c"id")?, row.get(c"next_position")))
+        })
+    }
+
+    pub fn is_open(&self, sequence: &Sequence, context: &str) -> bool {
+        let key = [Key::Text(&sequence.name), Key::Text(context)];
+        let is_open = |row: &Row| Some(row.get::<String>(c"state")? == "OPEN");
+        self.table.read(BY_CONTEXT, key, is_open) == Some(true)
+    }
+
+    /// Creates an instance, unless another transaction was faster. That of a stream never expires.
+    pub fn create(
+        &self,
+        sequence: &Sequence,
+        context: &str,
+        next_position: Option<i64>,
+        home: Home,
+    ) -> Fast<i64> {
+        let values = [
+            value(sequence.name.as_str()),
+            value(context),
+            value(sequence.retention),
+            value(next_position),
+            value(home.is_of_stream()),
+        ];
+        self.db
+            .execute(&CREATE_INSTANCE, &values)
+            .get(0, 0)
+            .ok_or(UseSql)
+    }
+
+    /// Locks an instance, as `_inbox_lock_instance()` does, if it is open and still at this position. Moves it to the next one, if it
+    /// has positions.
+    pub fn lock_and_advance(&self, instance: i64, position: Option<i64>) -> Fast<()> {
+        let values = [value(instance), value(position)];
+        require(self.db.execute(&LOCK_INSTANCE, &values).len() == 1)
+    }
+
+    /// Moves an instance back to its last position, because the message was not claimed.
+    pub fn step_back(&self, instance: i64) {
+        self.db.execute(&STEP_BACK, &[value(instance)]);
+    }
+
+    /// Lets SQL release waiting messages, or close the instance.
+    pub fn release_successors(&self, instance: i64) {
+        let release = match self.db.script() {
+            Script::V3 => &RELEASE_SUCCESSORS_3,
+            _ => &RELEASE_SUCCESSORS,
+        };
+        self.db.execute(release, &[value(instance)]);
+    }
+}

@@ -1,0 +1,53 @@
+//! Ordering by position.
+
+use super::{Declaration, Inbox, Message};
+use crate::base::{Fast, require};
+use crate::claims::store::Home;
+
+const FIRST: i64 = 1;
+
+/// Claims the message if it has the next position. Returns its instance, which is locked.
+pub(super) fn receive(
+    inbox: &Inbox<'_>,
+    declared: &Declaration,
+    message: &Message<'_>,
+) -> Fast<i64> {
+    let Message {
+        message_type,
+        id,
+        context,
+        position,
+    } = *message;
+    let sequence = &declared.sequence;
+    let final_types = &sequence.required_types;
+    let home = Home::of_position_sequence(inbox.db, !final_types.is_empty(), sequence.retention)?;
+    // A stored message may have the position.
+    let is_free = |instance| !inbox.records.has_any(instance, None);
+    let instance = match inbox.instances.find(sequence, context) {
+        Some((instance, next)) => {
+            require(position == next && next.is_some_and(|it| it < i64::MAX) && is_free(instance))?;
+            inbox.instances.lock_and_advance(instance, next)?;
+            instance
+        }
+        None => {
+            require(position == Some(FIRST))?;
+            inbox
+                .instances
+                .create(sequence, context, Some(FIRST + 1), home)?
+        }
+    };
+    require(is_free(instance))
+        .and_then(|()| {
+            inbox
+                .claims
+                .claim_processed(home, message_type, id, instance)
+        })
+        .inspect_err(|_| inbox.instances.step_back(instance))?;
+    inbox
+        .records
+        .resolve_failure(message_type, id, Some(instance));
+    if final_types.iter().any(|name| name == message_type) {
+        inbox.instances.release_successors(instance);
+    }
+    Ok(instance)
+}

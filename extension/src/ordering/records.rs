@@ -1,0 +1,49 @@
+//! Stored messages.
+
+use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
+
+use crate::base::Fast;
+use crate::base::probe::{Key, Table};
+use crate::base::spi::{Db, Statement, value};
+use crate::base::tables::{BY_INSTANCE, BY_KEY, MESSAGES};
+
+static RESOLVE_FAILURE: Statement = Statement::new(
+    "SELECT {s}_inbox_resolve_failure($1, $2, $3)",
+    &[TEXTOID, TEXTOID, INT8OID],
+);
+
+pub struct Records<'a> {
+    db: &'a Db,
+    table: Table,
+}
+
+impl<'a> Records<'a> {
+    pub fn open(db: &'a Db) -> Fast<Self> {
+        Table::open(db, &MESSAGES).map(|table| Self { db, table })
+    }
+
+    /// Does not distinguish a message type and a plain consumer of the same name.
+    pub fn contains(&self, name: &str, id: &str) -> bool {
+        self.table
+            .contains(BY_KEY, [Key::Text(name), Key::Text(id)])
+    }
+
+    /// Whether an instance stores a message in this state, or in any.
+    pub fn has_any(&self, instance: i64, state: Option<&str>) -> bool {
+        let instance = Key::Bigint(instance);
+        match state {
+            Some(state) => self
+                .table
+                .contains(BY_INSTANCE, [instance, Key::Text(state)]),
+            None => self.table.contains(BY_INSTANCE, [instance]),
+        }
+    }
+
+    /// Deletes an earlier failure of a message that was just claimed.
+    pub fn resolve_failure(&self, name: &str, id: &str, instance: Option<i64>) {
+        if self.contains(name, id) {
+            self.db
+                .execute(&RESOLVE_FAILURE, &[value(name), value(id), value(instance)]);
+        }
+    }
+}
