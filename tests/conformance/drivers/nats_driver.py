@@ -12,7 +12,7 @@ from nats_consumer import consume
 from sqlalchemy_consumer import drain
 from sqlalchemy_driver import autocommit, engine, handle, run
 
-js = run(nats.connect(os.environ["NATS_URL"])).jetstream()
+js = run(nats.connect(os.environ["NATS_URL"])).jetstream(timeout=120)
 tasks: dict[str, asyncio.Task[None]] = {}
 
 

@@ -1,7 +1,10 @@
 """Drives sqlalchemy_consumer.py."""
 
 import asyncio
+from collections.abc import Coroutine
 from contextlib import suppress
+from threading import Thread
+from typing import TypeVar
 
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
@@ -13,7 +16,15 @@ from sqlalchemy_consumer import TAKE, Message, drain, process, without_nul
 EFFECT = text("SELECT effect(:consumer, :id, :context, :payload, :type, :position)")
 
 engine = create_async_engine("postgresql+asyncpg://")
-run = asyncio.new_event_loop().run_until_complete
+# The loop also runs between two commands, so that no background task stops while it holds a lock.
+loop = asyncio.new_event_loop()
+Thread(target=loop.run_forever, daemon=True).start()
+
+T = TypeVar("T")
+
+
+def run(work: Coroutine[object, object, T]) -> T:
+    return asyncio.run_coroutine_threadsafe(work, loop).result()
 
 
 async def handle(session: AsyncSession, message: Message) -> None:

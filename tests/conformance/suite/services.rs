@@ -35,21 +35,17 @@ fn expect_ledger(database: &Database, ids: &[&str]) {
     assert_eq!(database.value::<Vec<String>>(ledger), ids);
 }
 
-/// Makes the inbox unusable until the service has run into that in this function.
+/// Makes the inbox unusable until the service's call of this function has failed.
 fn outage(database: &Database, function: &str, meanwhile: impl FnOnce()) {
-    let log = || fs::read(cluster().log_path()).unwrap();
-    let start = log().len();
-    database.execute(&format!(
-        "REVOKE EXECUTE ON FUNCTION inbox.inbox_take, inbox.{function} FROM service"
-    ));
+    database.execute("REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA inbox FROM service");
     meanwhile();
-    let error = format!(
-        "{} ERROR:  permission denied for function {function}",
-        database.name()
-    );
-    wait_for(&error, || {
-        String::from_utf8_lossy(&log()[start..])
-            .contains(&error)
+    let failed = format!("{} STATEMENT:", database.name());
+    wait_for(&format!("{function} to fail"), || {
+        let log = fs::read(cluster().log_path()).unwrap();
+        let is_failed_call = |line: &str| line.starts_with(&failed) && line.contains(function);
+        String::from_utf8_lossy(&log)
+            .lines()
+            .any(is_failed_call)
             .then_some(())
     });
     database.execute("SELECT inbox.inbox_grant('service', 'consumer')");
