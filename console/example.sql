@@ -49,3 +49,10 @@ SELECT inbox_fail('billing', 'invoice-44', error => 'timeout', retry_after => '0
 UPDATE sequenced_message SET
     state_changed_at = now() - interval '1 minute' * (10 + coalesce(sequence_instance_id, id) * 17 % 240),
     next_attempt_at = CASE WHEN state = 'FAILED' AND next_attempt_at <= clock_timestamp() THEN now() - interval '20 minutes' ELSE next_attempt_at END;
+
+-- A webhook has just put the events of ten customers. Workers have leased four, and one had no id.
+SELECT inbox_declare_sequence('customer', ordering => 'arrival');
+SELECT inbox_put('customer', 'evt-' || number, 'customer-' || number % 10, '{"city": "Bern"}', type => 'moved')
+FROM generate_series(1, 40) AS number;
+SELECT inbox_poll('customer', max_messages => 4, lease => '1 hour');
+SELECT inbox_record_failure('customer', '', 'customer-3', '{"city": "Graz"}', type => 'moved');

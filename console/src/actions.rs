@@ -8,8 +8,9 @@ use maud::{Markup, html};
 use tokio_postgres::Row;
 
 use crate::{
-    database::{CONTEXT, Filter, QUEUE, SUCCESSORS, Session},
+    database::{Filter, Session},
     layout::{Instead, describe, name, plural},
+    queries::{CONTEXT, QUEUE, SUCCESSORS},
 };
 
 /// A function for operators.
@@ -47,7 +48,7 @@ pub(crate) const RETRY: Action = Action {
 pub(crate) const FORCE: Action = Action {
     name: "force",
     button: "Process now",
-    done: ("Released", "message"),
+    done: ("Forced", "message"),
     warning: "Consumers process it now, even if its predecessors are missing.",
     statuses: &["dead", "overdue", "retry", "waiting"],
 };
@@ -56,14 +57,14 @@ pub(crate) const SKIP: Action = Action {
     name: "skip",
     button: "Skip",
     done: ("Skipped", "message"),
-    warning: "It is never processed, and its payload is deleted. No message waits for it any more.",
-    statuses: &["dead", "overdue", "retry", "ready", "waiting"],
+    warning: "A skipped message is never processed. Its payload is deleted, and its successors stop waiting.",
+    statuses: &["dead", "overdue", "retry", "ready", "leased", "waiting"],
 };
 
 pub(crate) const FORCE_ALL: Action = Action {
     name: "force_all",
     button: "Process all now",
-    done: ("Released", "context"),
+    done: ("Forced", "context"),
     warning: "Consumers process all its messages now, even if predecessors are missing.",
     statuses: &[],
 };
@@ -117,7 +118,8 @@ pub(crate) async fn act(
         return Err(Instead::error(StatusCode::BAD_REQUEST, reason));
     };
     if !session.may_act {
-        let reason = "This console can only read. Its role needs operator access.";
+        let reason =
+            "This console is read-only. Use a role with operator access, without --read-only.";
         return Err(Instead::error(StatusCode::FORBIDDEN, reason));
     }
     // What has changed since the question was asked was not meant.
@@ -126,7 +128,11 @@ pub(crate) async fn act(
         "all" => session.targets(filter, action.statuses, until).await?,
         "selected" => {
             let selected = form.iter().filter(|(name, _)| name == "target");
-            selected.map(|(_, target)| target.clone()).collect()
+            // Forms of version 0.3.0 have several targets in one field.
+            selected
+                .flat_map(|(_, it)| it.split(' '))
+                .map(str::to_owned)
+                .collect()
         }
         _ => vec![target.to_owned()],
     };
@@ -234,36 +240,57 @@ fn gap(context: &Row, queue: &[Row]) -> Markup {
     }
 }
 
+/// What an action did to one target.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    Done,
+    Refused,
+    Stale,
+    Failed(String),
+    TimedOut,
+}
+
+impl Outcome {
+    fn report(&self, action: &Action, number: usize) -> String {
+        let (done, targets) = (action.done.0, action.count(number));
+        let not_done = format!("{targets} could not be {}", done.to_lowercase());
+        match self {
+            Self::Done => format!("{done} {targets}."),
+            Self::Refused if action.name == RETRY.name => format!(
+                "{not_done}. Fix the cause of the rejection, or use “Process now”."
+            ),
+            Self::Refused => format!("{not_done} in the current state."),
+            Self::Stale => format!("{targets} had already changed."),
+            Self::Failed(error) => format!("{not_done}: {error}"),
+            Self::TimedOut => format!("{not_done} within the time limit. Repeat the action."),
+        }
+    }
+}
+
 /// Changes each message in a transaction of its own, so that consumers wait only for a moment.
 /// Returns what has happened.
 async fn run(session: &Session, action: &Action, targets: Vec<String>) -> String {
     let total = targets.len();
-    let hint = if action.name == RETRY.name {
-        "Use “Process now”."
-    } else {
-        ""
-    };
     let change = async |target: String| {
         let act = || session.act(action.name, action.is_for_instance(), &target);
         let mut result = act().await;
         if matches!(result, Ok(Some(false))) {
-            // Either its state does not allow this, or somebody else was faster by a moment.
+            // Either its state does not allow this, or it changed while the call waited for its lock.
             result = act().await;
         }
         match result {
-            Ok(Some(true)) => (action.done.0, String::new()),
-            Ok(Some(false)) => ("This is not possible any more for", hint.to_owned()),
-            Ok(None) => ("Somebody else was faster with", String::new()),
-            Err(error) => ("This failed for", describe(&error)),
+            Ok(Some(true)) => Outcome::Done,
+            Ok(Some(false)) => Outcome::Refused,
+            Ok(None) => Outcome::Stale,
+            Err(error) => Outcome::Failed(describe(&error)),
         }
     };
     let start = Instant::now();
     let in_time = stream::iter(targets).take_while(|_| ready(start.elapsed() < LIMIT));
     let mut results: Vec<_> = in_time.map(change).buffered(20).collect().await;
-    let late = ("There was no time left for", "Try again.".to_owned());
-    results.resize(total, late);
+    results.resize(total, Outcome::TimedOut);
     results.sort_unstable();
     let groups = results.chunk_by(|one, other| one == other);
-    let sentences = groups.map(|it| format!("{} {}. {}", it[0].0, action.count(it.len()), it[0].1));
+    let sentences = groups.map(|it| it[0].report(action, it.len()));
     sentences.collect::<Vec<_>>().join(" ")
 }

@@ -2,19 +2,25 @@
 
 use std::{
     error::Error as _,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use axum::{
+    Form,
+    extract::State,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use deadpool_postgres::PoolError;
 use httpdate::fmt_http_date;
 use maud::{DOCTYPE, Markup, html};
 use tokio_postgres::{Error, Row, error::SqlState};
 
-use crate::database::Session;
+use crate::database::{Database, Session, Unavailable};
+
+pub(crate) type Console = State<Arc<Database>>;
+pub(crate) type Fields = Form<Vec<(String, String)>>;
+pub(crate) type Page = Result<Markup, Instead>;
 
 /// A page that is shown instead of the one that was asked for: an error, or a question.
 pub(crate) struct Instead(pub(crate) StatusCode, pub(crate) Markup);
@@ -23,7 +29,7 @@ impl Instead {
     pub(crate) fn error(status: StatusCode, reason: &str) -> Self {
         Self(
             status,
-            html! { h1 { "This did not work" } p { bdi { (reason) } } },
+            html! { h1 { "Request failed" } p { bdi { (reason) } } },
         )
     }
 }
@@ -40,15 +46,18 @@ impl From<Error> for Instead {
     }
 }
 
-impl From<PoolError> for Instead {
-    fn from(error: PoolError) -> Self {
-        match error {
-            PoolError::Backend(error) => error.into(),
-            _ => Self::error(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "The database is busy. Try again.",
+impl From<Unavailable> for Instead {
+    fn from(cause: Unavailable) -> Self {
+        let reason = match cause {
+            Unavailable::Error(error) => return error.into(),
+            Unavailable::Busy => "The database is busy. Try again.",
+            Unavailable::Outdated => concat!(
+                "This inbox is older than the console. Upgrade it to version ",
+                env!("CARGO_PKG_VERSION"),
+                ": run ALTER EXTENSION sequential_inbox UPDATE, or run the new inbox.sql."
             ),
-        }
+        };
+        Self::error(StatusCode::SERVICE_UNAVAILABLE, reason)
     }
 }
 
@@ -63,8 +72,8 @@ pub(crate) fn describe(error: &Error) -> String {
     };
     let hint = match *report.code() {
         SqlState::LOCK_NOT_AVAILABLE => "A consumer is working on the same context. Try again.",
-        SqlState::UNDEFINED_TABLE => "Name the schema of the inbox with --schema.",
-        SqlState::INSUFFICIENT_PRIVILEGE => "SELECT inbox_grant('role', 'monitor') gives access.",
+        SqlState::UNDEFINED_TABLE => "Pass the schema of the inbox with --schema.",
+        SqlState::INSUFFICIENT_PRIVILEGE => "Grant access with inbox_grant('role', 'monitor').",
         _ => report.hint().unwrap_or_default(),
     };
     format!("{}. {hint}", report.message())
@@ -134,8 +143,20 @@ pub(crate) fn causes(causes: Vec<&str>) -> Markup {
     }
 }
 
+/// Formats a count with thousands separators.
+pub(crate) fn grouped(number: i64) -> String {
+    match number {
+        ..1000 => number.to_string(),
+        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
+    }
+}
+
 pub(crate) fn plural(number: i64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+    format!(
+        "{} {noun}{}",
+        grouped(number),
+        if number == 1 { "" } else { "s" }
+    )
 }
 
 /// Returns how long ago a time was.
@@ -183,8 +204,8 @@ pub(crate) fn number(label: &str, status: &str, number: i64, href: Option<String
     html! {
         td.right.(status) data-label=(label) {
             @match href {
-                Some(href) if number > 0 => a href=(href) { (number) },
-                _ => (number),
+                Some(href) if number > 0 => a href=(href) { (grouped(number)) },
+                _ => (grouped(number)),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! A web page for operators of sequential_inbox. It shows what is stuck and why, and retries it.
 //!
-//! `docs/console.md` describes it for users. `database.rs` has all queries, `actions.rs` what the
+//! `docs/operating.md` describes it for users. `queries.rs` has the SQL, `actions.rs` what the
 //! buttons do, and the other modules what the browser gets.
 
 #![forbid(unsafe_code)]
@@ -11,6 +11,8 @@ mod layout;
 mod messages;
 mod pages;
 mod picture;
+mod queries;
+mod table;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -38,7 +40,7 @@ use crate::{database::Database, layout::Instead};
 #[derive(Parser)]
 #[command(version)]
 struct Options {
-    /// The database, such as postgres://user@host/database. Add ?sslmode=require to encrypt the
+    /// The connection URL, such as postgres://user@host/database. Add ?sslmode=require to encrypt the
     /// connection
     #[arg(env = "DATABASE_URL", hide_env_values = true)]
     database: String,
@@ -47,7 +49,7 @@ struct Options {
     #[arg(long)]
     schema: Option<String>,
 
-    /// Change nothing, whatever the role may do
+    /// Disable all actions, whatever privileges the role has
     #[arg(long)]
     read_only: bool,
 
@@ -94,7 +96,10 @@ async fn main() -> anyhow::Result<()> {
             get(messages::message).post(messages::message),
         )
         .route("/messages/{id}/error", get(messages::error))
-        .route("/dead-letters", get(messages::dead_letters))
+        .route(
+            "/dead-letters",
+            get(messages::dead_letters).post(messages::act_on_dead_letters),
+        )
         .route(
             "/console.css",
             file("text/css", include_str!("console.css")),
@@ -131,12 +136,12 @@ async fn protect(
         let hint = "This host name is unknown. Start the console with --host NAME.";
         Instead::error(StatusCode::FORBIDDEN, hint).into_response()
     } else if request.method() == Method::POST && !is_same_origin(request.headers()) {
-        let reason = "This request came from another web site, so nothing was changed.";
+        let reason = "Cross-site request refused. Nothing was changed.";
         Instead::error(StatusCode::FORBIDDEN, reason).into_response()
     } else {
         let response = timeout(TIMEOUT, next.run(request)).await;
         response.unwrap_or_else(|_| {
-            Instead::error(StatusCode::REQUEST_TIMEOUT, "This took too long.").into_response()
+            Instead::error(StatusCode::REQUEST_TIMEOUT, "The request timed out.").into_response()
         })
     };
     for (name, value) in [

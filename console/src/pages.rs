@@ -1,6 +1,6 @@
 //! The overview, the search, and the page of a context.
 
-use std::{sync::Arc, time::SystemTime};
+use std::time::SystemTime;
 
 use axum::{
     Form,
@@ -15,15 +15,14 @@ use tokio_postgres::Row;
 
 use crate::{
     actions::{CLOSE, FORCE_ALL, SKIP_GAP, act},
-    database::{CONTEXT, Database, EXACT, FOUND, Filter, PAGE, QUEUE, STUCK, TYPES, pattern},
-    layout::{Instead, age, causes, cell, head, name, number, page, plural, time},
-    messages::{button, link, message_table},
+    database::{Filter, PAGE, Rates, pattern},
+    layout::{
+        Console, Fields, Instead, Page, age, causes, cell, head, name, number, page, plural, time,
+    },
     picture::{answer, is_by_arrival, line, order, positions},
+    queries::{BLOCKED, CONTEXT, EXACT, FOUND, QUEUE, TYPES},
+    table::{LISTS, button, link, message_table},
 };
-
-pub(crate) type Console = State<Arc<Database>>;
-pub(crate) type Fields = Form<Vec<(String, String)>>;
-pub(crate) type Page = Result<Markup, Instead>;
 
 fn context_table(rows: &[Row]) -> Markup {
     html! {
@@ -46,68 +45,61 @@ fn context_table(rows: &[Row]) -> Markup {
     }
 }
 
-pub(crate) async fn overview(State(database): Console) -> Page {
-    let session = database.open().await?;
-    let owners = session.owners().await?;
-    let stuck = session.contexts(STUCK, &[]).await?;
-    let rates = session.rates().await?;
-    let waiting = stuck.first().map_or(0, |row| row.get("total"));
-    let dead: i64 = owners.iter().map(|row| row.get::<_, i64>("dead")).sum();
-    // Messages that no consumer has fetched for a minute, although they are ready.
-    let is_left = |row: &&Row| age(row.get("ready_since")).is_some_and(|age| age.as_secs() > 60);
-    let left: Vec<_> = owners.iter().filter(is_left).collect();
-    let columns = [
-        ("Dead letters", "dead"),
-        ("Waiting", "waiting"),
-        ("Ready", "ready"),
-        ("Retry overdue", "overdue"),
-        ("Retried later", "retry"),
-    ];
-    let mut right: Vec<_> = columns.iter().map(|column| column.0).collect();
-    right.push("Oldest wait");
-    right.extend((!rates.is_empty()).then_some("Per minute"));
-    let list = |status: &str, kind: &str, name: &str| {
-        link(&Filter {
-            status: status.to_owned(),
-            kind: kind.to_owned(),
-            name: name.to_owned(),
-            ..Filter::default()
-        })
-    };
-    let content = html! {
-        h1 { "Overview" }
+fn list(status: &str, kind: &str, name: &str) -> String {
+    link(&Filter {
+        status: status.to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        ..Filter::default()
+    })
+}
+
+/// Says what needs an operator, and how much work the consumers have left.
+fn summary(owners: &[Row], blocked: Option<&Row>) -> Markup {
+    let sum = |column: &str| -> i64 { owners.iter().map(|row| row.get::<_, i64>(column)).sum() };
+    let [contexts, messages] = ["total", "blocked"].map(|it| blocked.map_or(0, |row| row.get(it)));
+    let dead = sum("dead");
+    let backlog = sum("ready") + sum("leased") + sum("overdue") + sum("waiting") - messages;
+    let is_late = |row: &&Row| age(row.get("ready_since")).is_some_and(|age| age.as_secs() > 60);
+    let late: Vec<_> = owners.iter().filter(is_late).collect();
+    html! {
         p.answer {
-            @if waiting == 0 && dead == 0 && left.is_empty() { "Nothing is stuck. " }
+            @if contexts == 0 && dead == 0 && late.is_empty() { "Nothing is stuck. " }
             @if dead > 0 {
                 a href=(list("dead", "", "")) { (plural(dead, "dead letter")) } " will not be retried. "
             }
-            @if waiting > 0 {
-                a href=(list("waiting", "", "")) { (plural(waiting, "context")) } " cannot go on. "
+            @if contexts > 0 {
+                a href=(list("waiting", "", "")) { (plural(contexts, "context")) }
+                @if contexts == 1 { " is blocked. " } @else { " are blocked. " }
             }
-            @for row in left {
-                "No consumer has fetched the ready messages of "
-                (name(row, "name")) " for " (time(row.get("ready_since"))) ". "
+            @if backlog > 0 { "The backlog is " (plural(backlog, "message")) ". " }
+            @for row in late {
+                strong { (name(row, "name")) } " is " (time(row.get("ready_since"))) " behind. "
             }
         }
-        @if waiting > 0 {
-            h2 { "Longest waits" }
-            (context_table(&stuck))
-        }
-        h2 { "Sequences and consumers" }
+    }
+}
+
+fn owner_table(owners: &[Row], rates: &Rates) -> Markup {
+    let mut right = LISTS.map(|(_, title)| title).to_vec();
+    right.push("Oldest wait");
+    right.extend((!rates.is_empty()).then_some("Per minute"));
+    html! {
         table {
             (head(&["Name"], &right))
-            @for row in &owners {
+            @for row in owners {
                 @let (name, is_plain): (&str, bool) = (row.get("name"), row.get("is_plain"));
                 @let kind = if is_plain { "consumer" } else { "sequence" };
+                @let since = ["waiting_since", "ready_since"].into_iter().filter_map(|it| row.get(it));
                 tr {
                     th scope="row" {
                         a href=(list("", kind, name)) { bdi { (name) } }
                         @if is_plain { " " small { "consumer" } }
                     }
-                    @for (label, status) in columns {
+                    @for (status, label) in LISTS {
                         (number(label, status, row.get(status), Some(list(status, kind, name))))
                     }
-                    (cell("Oldest wait", time(row.get("waiting_since"))))
+                    (cell("Oldest wait", time(since.min())))
                     @if !rates.is_empty() {
                         @let rate = rates.get(&(name.to_owned(), is_plain)).unwrap_or(&0.0);
                         (cell("Per minute", html! { (rate.round()) }))
@@ -115,6 +107,22 @@ pub(crate) async fn overview(State(database): Console) -> Page {
                 }
             }
         }
+    }
+}
+
+pub(crate) async fn overview(State(database): Console) -> Page {
+    let session = database.open().await?;
+    let owners = session.owners().await?;
+    let blocked = session.contexts(BLOCKED, &[]).await?;
+    let content = html! {
+        h1 { "Overview" }
+        (summary(&owners, blocked.first()))
+        @if !blocked.is_empty() {
+            h2 { "Blocked contexts" small { " oldest first" } }
+            (context_table(&blocked))
+        }
+        h2 { "Sequences and consumers" }
+        (owner_table(&owners, &session.rates().await?))
     };
     Ok(page(Some(&session), "Overview", "", content))
 }
@@ -159,8 +167,8 @@ pub(crate) async fn search(
     let content = html! {
         h1 { "Search for “" bdi { (search) } "”" }
         @if contexts.is_empty() && messages.is_empty() {
-            p.answer { "Nothing of it has arrived, or its retention is over." }
-            p { "Letter case, spaces and punctuation make no difference." }
+            p.answer { "No results: it never arrived, or its retention has expired." }
+            p { "The search ignores case, spaces and punctuation." }
         }
         @if !shown.is_empty() {
             h2 { "Contexts" }
@@ -168,7 +176,6 @@ pub(crate) async fn search(
             @if contexts.len() > PAGE {
                 @let next = [("search", search), ("skip", &(skip + PAGE as i64).to_string())];
                 p.pages {
-                    "There are more. "
                     a href={ "/contexts?" (serde_urlencoded::to_string(next).unwrap_or_default()) } { "Next page" }
                 }
             }
@@ -177,7 +184,7 @@ pub(crate) async fn search(
             h2 { "Messages" }
             (message_table(&session, &messages).await?)
             @if more.is_some() {
-                p.pages { "There are more. " a href=(link(&filter)) { "All messages" } }
+                p.pages { a href=(link(&filter)) { "Show all messages" } }
             }
         }
     };
@@ -198,7 +205,8 @@ pub(crate) async fn context(
     let notice = act(&session, method, &form, &filter).await?;
     let rows = session.query(CONTEXT, &[&id]).await?;
     let Some(context) = rows.first() else {
-        let reason = "This context does not exist. Its retention is over.";
+        let reason =
+            "This context is no longer stored: it has finished, or its retention has expired.";
         return Err(Instead::error(StatusCode::NOT_FOUND, reason));
     };
     let [title, sequence, state] =
@@ -233,14 +241,14 @@ pub(crate) async fn context(
             }
         }
         @if !messages.is_empty() {
-            h2 { "Messages that are not processed" }
+            h2 { "Unprocessed messages" }
             (message_table(&session, &messages).await?)
             @if more.is_some() {
-                p.pages { "There are more. " a href=(link(&filter)) { "All messages" } }
+                p.pages { a href=(link(&filter)) { "Show all messages" } }
             }
         }
         @if !processed.is_empty() {
-            h2 { "Processed messages" @if processed.len() == PAGE { small { " the newest " (PAGE) } } }
+            h2 { "Processed messages" @if processed.len() == PAGE { small { " latest " (PAGE) } } }
             (message_table(&session, &processed).await?)
         }
         p.none {

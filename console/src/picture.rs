@@ -18,13 +18,15 @@ const COLUMNS: usize = 6;
 /// Returns a sign and a word for the status of a message or message type.
 fn describe(status: &str) -> (&'static str, &'static str) {
     match status {
-        "processed" => ("✓", "done"),
+        "processed" => ("✓", "processed"),
         "skipped" => ("✓", "skipped"),
         "claimed" => ("✓", "claimed"),
         "ready" => ("▶", "ready"),
         "waiting" => ("⋯", "waiting"),
-        "dead" => ("✕", "failed"),
-        "retry" => ("↻", "will be retried"),
+        "dead" => ("✕", "dead letter"),
+        "invalid" => ("✕", "invalid"),
+        "leased" => ("▶", "leased"),
+        "retry" => ("↻", "retry scheduled"),
         "overdue" => ("↻", "retry overdue"),
         "missing" => ("?", "has not arrived"),
         "never" => ("?", "never arrived"),
@@ -37,7 +39,7 @@ pub(crate) fn badge(status: &str) -> Markup {
     html! { span.badge.(status) { span aria-hidden="true" { (sign) } " " (word) } }
 }
 
-/// Says why a message type or position keeps its context from going on.
+/// Says why a message type or position blocks its context.
 fn reason(message: Option<&Row>) -> String {
     let error: Option<&str> = message.and_then(|row| row.get("error"));
     let error = error.and_then(|error| error.lines().next());
@@ -47,6 +49,8 @@ fn reason(message: Option<&Row>) -> String {
         "retry" => format!("will be retried{error}"),
         "overdue" => format!("can be retried, but no consumer has fetched it{error}"),
         "ready" => "is ready, but no consumer has fetched it".to_owned(),
+        "leased" => "is leased to a worker".to_owned(),
+        "waiting" => "is queued".to_owned(),
         _ => "has not arrived".to_owned(),
     }
 }
@@ -65,7 +69,7 @@ pub(crate) fn answer(context: &Row, types: &[Row], queue: &[Row]) -> Markup {
     let causes: Vec<(String, Option<&Row>)> = if !is_waiting {
         let open = queue
             .iter()
-            .filter(|it| is_in(it, &["dead", "retry", "overdue", "ready"]));
+            .filter(|it| is_in(it, &["dead", "retry", "overdue", "ready", "leased"]));
         open.take(3)
             .map(|row| (row.get("message_type"), Some(row)))
             .collect()
@@ -76,8 +80,8 @@ pub(crate) fn answer(context: &Row, types: &[Row], queue: &[Row]) -> Markup {
         vec![(format!("position {next}"), message)]
     } else if is_by_arrival(context) {
         let is_skipping = context.get::<_, Option<&str>>("on_failure") == Some("skip");
-        let holding = ["ready", "overdue", "retry", "dead"];
-        let holding = &holding[..if is_skipping { 3 } else { 4 }];
+        let holding = ["leased", "ready", "overdue", "retry", "dead"];
+        let holding = &holding[..if is_skipping { 4 } else { 5 }];
         let first = queue.iter().find(|it| is_in(it, holding));
         let title = |row: &Row| {
             let [message_type, key] =
@@ -105,6 +109,7 @@ pub(crate) fn answer(context: &Row, types: &[Row], queue: &[Row]) -> Markup {
         p.answer {
             @if causes.is_empty() {
                 @match context.get("state") {
+                    "OPEN" if is_waiting => "Its messages are queued for the next poll.",
                     "OPEN" => "Nothing is stuck. The next message has not arrived yet.",
                     "CLOSED" => "This context is complete.",
                     _ => "This context expired before it was complete.",
@@ -238,12 +243,10 @@ pub(crate) fn positions(next: i64, context: &Row, queue: &[Row]) -> Markup {
         let position: i64 = row.get::<_, Option<i64>>("position")?;
         Some((position, position, row.get("status")))
     });
-    // A negative number ends a run: 3, -5 are the positions 3 to 5.
-    let ahead: Vec<i64> = context.get("processed_ahead");
-    let ends = ahead.iter().skip(1).chain([&0]);
-    let ahead = ahead.iter().zip(ends).filter(|(first, _)| **first > 0);
+    let [from, to] = ["ahead_from", "ahead_to"].map(|it| context.get::<_, Vec<i64>>(it));
+    let ahead = from.into_iter().zip(to);
     let ahead: Vec<_> = ahead
-        .map(|(first, end)| (*first, *first.max(&-end), "processed"))
+        .map(|(first, last)| (first, last, "processed"))
         .collect();
     // Claims of processed messages have no position, so only their number says whether some of the
     // positions before the next one have never arrived.

@@ -51,7 +51,7 @@ fn the_password_is_in_no_error() {
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success());
         assert!(
-            error.contains("address of the database") && !error.contains("secret"),
+            error.contains("connection URL") && !error.contains("secret"),
             "{error}"
         );
     }

@@ -4,7 +4,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod browser;
+mod compatibility;
 mod limits;
+mod protocol;
 
 use std::{
     fs,
@@ -121,7 +123,7 @@ fn an_operator_finds_a_stuck_order_and_retries_its_dead_letter() {
     browser.wait_for("This context is complete.");
 
     browser.click("Overview");
-    browser.click("12 dead letters");
+    browser.click("13 dead letters");
     for name in [
         "Select billing invoice-41",
         "Select billing invoice-42",
@@ -224,7 +226,7 @@ fn each_number_of_the_overview_leads_to_its_list() {
         );
         links += 1;
     }
-    assert_eq!(links, 7);
+    assert_eq!(links, 12);
 }
 
 #[test]
@@ -365,7 +367,7 @@ fn a_message_shows_all_its_errors() {
     let browser = Browser::new();
     browser.open(&console.url("/messages?search=mail"));
     browser.click("mail m");
-    browser.wait_for("of 3 failures, the newest first");
+    browser.wait_for("of 3 failures, newest first");
     let text = browser.text();
     let places = ["third", "second", "first\n  at line 1\n  at line 2"].map(|it| text.find(it));
     assert!(places.is_sorted() && places[0].is_some(), "{text}");
@@ -392,10 +394,10 @@ fn a_group_of_dead_letters_is_retried() {
     for (form, notice) in [
         (
             "retry=all",
-            "This is not possible any more for 3 messages. Use “Process now”.",
+            "3 messages could not be retried. Fix the cause of the rejection, or use “Process now”.",
         ),
         ("force=all", "Process now: 3 messages?"),
-        ("force=all&confirmed=yes", "Released 3 messages."),
+        ("force=all&confirmed=yes", "Forced 3 messages."),
     ] {
         let (_, page) = console.post("/messages?status=dead&type=account.entry", form);
         assert!(page.contains(notice), "{page}");
@@ -403,7 +405,7 @@ fn a_group_of_dead_letters_is_retried() {
     let left = "SELECT array_agg(DISTINCT message_type) FROM inbox_dead_letters";
     assert_eq!(
         database.value::<Vec<String>>(left),
-        ["billing", "order.paid"]
+        ["billing", "customer", "order.paid"]
     );
 }
 
@@ -422,7 +424,7 @@ fn two_operators_press_the_same_button() {
     first.wait_for("position 5, which is ready");
     // There is another gap now, which this operator has never seen.
     second.click("Skip the gap");
-    second.wait_for("Somebody else was faster with 1 gap.");
+    second.wait_for("1 gap had already changed.");
 
     // Both wait for the lock of the order.
     let path = "/messages?search=paid-4711";
@@ -440,10 +442,7 @@ fn two_operators_press_the_same_button() {
         consumer.run("COMMIT");
         operators.map(|it| it.join().unwrap())
     });
-    for notice in [
-        "Retried 1 message.",
-        "Somebody else was faster with 1 message.",
-    ] {
+    for notice in ["Retried 1 message.", "1 message had already changed."] {
         assert_eq!(
             answers.iter().filter(|it| it.contains(notice)).count(),
             1,
@@ -530,7 +529,7 @@ fn the_rights_are_those_of_the_role() {
         if !can_act {
             let (status, page) = console.post("/messages", "retry=all");
             assert_eq!(status, 403);
-            assert!(page.contains("can only read"), "{page}");
+            assert!(page.contains("is read-only"), "{page}");
         }
     }
     assert_eq!(database.value::<i64>(failed), before);
@@ -585,7 +584,7 @@ fn the_extension_counts_what_is_processed() {
     let rates = rates.map(|it| it.split('<').next().unwrap().parse().unwrap());
     let rates: Vec<f64> = rates.collect();
     assert!(
-        rates.len() == 3 && rates.iter().all(|it| *it > 0.0),
+        rates.iter().filter(|it| **it > 0.0).count() == 3,
         "{rates:?}"
     );
 }
@@ -662,6 +661,8 @@ fn everybody_can_use_it() {
             ("dead-letters", "/messages?status=dead", 690),
             ("waiting", "/messages?status=waiting", 690),
             ("ready", "/messages?status=ready", 690),
+            ("leased", "/messages?status=leased", 690),
+            ("invalid", "/messages?status=invalid", 690),
             ("overdue", "/messages?status=overdue", 690),
             ("retry", "/messages?status=retry", 690),
         ] {

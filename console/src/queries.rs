@@ -1,0 +1,230 @@
+//! The SQL of the console. It uses only objects that the reference describes, so it works with the
+//! extension and with `inbox.sql`. Lists and counts read all stored messages; everything else is
+//! found through indexes.
+
+/// The status that the console shows for the row `m` of `inbox_messages`.
+macro_rules! status {
+    () => {
+        "CASE WHEN m.leased_until IS NULL THEN m.status ELSE 'leased' END"
+    };
+}
+
+/// What the role may do. The last column detects an inbox that lacks the views of this version.
+pub(crate) const RIGHTS: &str = "
+    SELECT format('%s @ %s', current_user, current_database()),
+        has_function_privilege(to_regprocedure('inbox_skip(bigint)'), 'EXECUTE') IS TRUE
+            AND current_setting('transaction_read_only') = 'off',
+        has_column_privilege(to_regclass('sequenced_message'), 'payload', 'SELECT') IS TRUE,
+        to_regprocedure('inbox_stat_counters(boolean)') IS NOT NULL,
+        extract(epoch FROM now())::text,
+        to_regclass('sequenced_message') IS NOT NULL AND to_regclass('inbox_consumers') IS NULL";
+
+/// What is stored for each sequence and plain consumer. Those that need an operator come first.
+#[rustfmt::skip]
+pub(crate) const OWNERS: &str = concat!("
+    WITH stored (name, kind, status, invalid, messages, since) AS (
+        SELECT m.name, m.kind, ", status!(), ", m.invalid, count(*),
+            min(coalesce(m.next_attempt_at, m.state_changed_at))
+        FROM inbox_messages m GROUP BY 1, 2, 3, 4
+        UNION ALL SELECT s.name, 'sequence', NULL, false, 0, NULL FROM sequence_type s
+        UNION ALL SELECT c.name, 'consumer', NULL, false, 0, NULL FROM inbox_consumers c)
+    SELECT name, kind = 'consumer' AS is_plain,
+        coalesce(sum(messages) FILTER (WHERE status = 'dead'), 0)::bigint AS dead,
+        coalesce(sum(messages) FILTER (WHERE invalid), 0)::bigint AS invalid,
+        coalesce(sum(messages) FILTER (WHERE status = 'waiting'), 0)::bigint AS waiting,
+        coalesce(sum(messages) FILTER (WHERE status = 'ready'), 0)::bigint AS ready,
+        coalesce(sum(messages) FILTER (WHERE status = 'leased'), 0)::bigint AS leased,
+        coalesce(sum(messages) FILTER (WHERE status = 'overdue'), 0)::bigint AS overdue,
+        coalesce(sum(messages) FILTER (WHERE status = 'retry'), 0)::bigint AS retry,
+        min(since) FILTER (WHERE status = 'waiting') AS waiting_since,
+        min(since) FILTER (WHERE status IN ('ready', 'overdue')) AS ready_since
+    FROM stored
+    GROUP BY 1, 2
+    ORDER BY dead DESC, waiting_since, name");
+
+/// How many messages each sequence and plain consumer has processed since the server started.
+pub(crate) const PROCESSED: &str = "
+    SELECT coalesce(t.sequence_name, c.name), c.kind = 'consumer',
+        sum(c.claimed + c.received_process + c.released)::double precision, min(c.stats_since)
+    FROM inbox_stat_counters(true) AS c
+    LEFT JOIN sequence_message_type t ON c.kind = 'sequence' AND t.message_type = c.name
+    WHERE c.name IS NOT NULL
+    GROUP BY 1, 2";
+
+/// The blocked contexts that have waited longest, with the number of all blocked contexts and of
+/// their waiting messages. Those in a context with a message that is due are only a backlog.
+pub(crate) const BLOCKED: &str = "
+    SELECT m.sequence_instance_id AS id, count(*) OVER () AS total,
+        (sum(count(*)) OVER ())::bigint AS blocked,
+        row_number() OVER (ORDER BY min(m.state_changed_at)) AS place
+    FROM inbox_messages m
+    WHERE m.status IN ('waiting', 'ready')
+    GROUP BY 1
+    HAVING bool_and(m.next_attempt_at IS NULL)
+    ORDER BY place LIMIT 10";
+
+/// The contexts that a search finds by their own id, or by that of a message. Those with messages
+/// that are not processed come first.
+pub(crate) const FOUND: &str = "
+    WITH stuck AS MATERIALIZED (
+        SELECT DISTINCT m.sequence_instance_id AS id, m.context_id COLLATE \"C\" AS context_id
+        FROM inbox_messages m
+        WHERE m.sequence_instance_id IS NOT NULL AND lower(concat_ws(' ',
+            m.name, m.context_id, m.message_type, m.idempotence_id) COLLATE \"default\") LIKE $1)
+    SELECT f.id, row_number() OVER (ORDER BY f.is_rest, f.context_id, f.id) AS place
+    FROM (
+        SELECT s.id, s.context_id, false AS is_rest FROM stuck s
+        UNION ALL (
+            SELECT i.id, i.context_id, true FROM sequence_instance i
+            WHERE lower(concat_ws(' ', i.name, i.context_id) COLLATE \"default\") LIKE $1
+              AND NOT EXISTS (
+                  SELECT FROM sequenced_message m
+                  WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED')
+            ORDER BY i.name, i.context_id LIMIT $2::bigint + 51)) AS f
+    ORDER BY place LIMIT 51 OFFSET $2";
+
+/// The contexts with exactly this id.
+pub(crate) const EXACT: &str = "
+    SELECT i.id FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1";
+
+/// A context. `arrived` is the number of its positions that are processed, or were passed after a
+/// failure.
+pub(crate) const CONTEXT: &str = "
+    SELECT s.*, ARRAY(SELECT lower(r) FROM unnest(s.processed_ahead) AS r) AS ahead_from,
+        ARRAY(SELECT upper(r) - 1 FROM unnest(s.processed_ahead) AS r) AS ahead_to,
+        concat_ws('/', id, s.state, s.next_position) AS target,
+        s.processed - m.skipped_ahead + m.failed AS arrived, t.ordering, t.on_failure
+    FROM inbox_sequences s
+    LEFT JOIN sequence_type t ON t.name = s.sequence_name
+    CROSS JOIN LATERAL (
+        SELECT count(*) FILTER (WHERE m.state = 'SKIPPED' AND m.position > s.next_position) AS skipped_ahead,
+            count(*) FILTER (WHERE m.state = 'FAILED' AND m.position < s.next_position AND NOT m.rejected) AS failed
+        FROM sequenced_message m WHERE m.sequence_instance_id = s.id) AS m
+    WHERE id = $1";
+
+/// The declared message types of a sequence, each with its status in an instance. The last
+/// parameter is what the instance waits for.
+#[rustfmt::skip]
+pub(crate) const TYPES: &str = concat!("
+    SELECT d.*, m.error,
+        CASE
+            WHEN m.status IS NOT NULL THEN m.status
+            WHEN EXISTS (
+                SELECT FROM sequential_inbox_idempotence c
+                WHERE c.sequence_instance_id = $2 AND c.message_type = d.name
+                  AND c.processed_at IS NOT NULL) THEN 'processed'
+            WHEN d.is_needed THEN 'missing'
+            ELSE 'expected'
+        END AS status
+    FROM sequence_type s
+    CROSS JOIN jsonb_array_elements(s.messages) WITH ORDINALITY AS e (message, place)
+    CROSS JOIN LATERAL (
+        SELECT e.message ->> 'type' AS name, e.message -> 'releaseCondition' AS condition,
+            e.message ->> 'type' = ANY ($3) IS TRUE AS is_needed) AS d
+    LEFT JOIN LATERAL (
+        SELECT ", status!(), " AS status, left(m.last_error, 500) AS error
+        FROM inbox_messages m
+        WHERE m.sequence_instance_id = $2 AND m.message_type = d.name
+        ORDER BY m.status LIMIT 1) AS m ON true
+    WHERE s.name = $1
+    ORDER BY e.place");
+
+/// The next messages of an instance in their order.
+#[rustfmt::skip]
+pub(crate) const QUEUE: &str = concat!("
+    SELECT q.position, q.message_type, q.idempotence_id, left(q.last_error, 500) AS error,
+        coalesce((SELECT ", status!(), " FROM inbox_messages m WHERE m.id = q.id), 'skipped') AS status
+    FROM sequence_instance i
+    JOIN sequenced_message q ON q.sequence_instance_id = i.id
+    WHERE i.id = $1 AND (q.position >= i.next_position AND NOT q.rejected) IS NOT FALSE
+    ORDER BY q.position, q.created_at LIMIT 60");
+
+/// The first messages that wait for a message.
+pub(crate) const SUCCESSORS: &str = "
+    SELECT w.message_type, w.idempotence_id
+    FROM inbox_messages m
+    JOIN inbox_messages w ON w.sequence_instance_id = m.sequence_instance_id AND w.status = 'waiting'
+    WHERE m.id = $1 AND w.waits_for && ARRAY[
+        m.message_type, format('position %s', m.position), format('message %s', m.id)]
+    ORDER BY w.position, w.created_at LIMIT 10";
+
+/// The failures of a message, the newest first. `errors` has their times. The newest error is only
+/// complete in `last_error`, which can also have the reason of a rejection.
+pub(crate) const ERRORS: &str = "
+    SELECT (e.failure ->> 'at')::timestamptz AS time,
+        CASE e.place WHEN 1 THEN left(m.last_error, $2) ELSE e.failure ->> 'error' END AS error,
+        e.place = 1 AND length(m.last_error) > $2 AS is_cut
+    FROM sequenced_message m
+    CROSS JOIN jsonb_array_elements(CASE
+        WHEN m.errors -> 0 ->> 'error' = left(m.last_error, 2000) THEN m.errors
+        ELSE '[{}]' || m.errors END) WITH ORDINALITY AS e (failure, place)
+    WHERE m.id = $1 AND m.last_error IS NOT NULL
+    ORDER BY e.place";
+
+/// What a list shows of each stored message. With arrival ordering, its position means nothing to a
+/// person.
+#[rustfmt::skip]
+pub(crate) const STORED: &str = concat!("
+    SELECT m.id, m.name, m.message_type, m.idempotence_id, m.sequence_instance_id, m.context_id,
+        (SELECT m.position FROM sequence_instance i
+         WHERE i.id = m.sequence_instance_id AND i.next_position IS NOT NULL) AS position,
+        ", status!(), " AS status, m.attempts, left(m.last_error, 500) AS error, s.rejected,
+        m.waits_for, m.invalid, left(nullif(m.type, m.message_type), 500) AS label, m.leased_until,
+        concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target,
+        CASE WHEN m.status IN ('retry', 'overdue') THEN m.next_attempt_at
+            ELSE m.state_changed_at END AS time
+    FROM inbox_messages m JOIN sequenced_message s USING (id)");
+
+/// The same for messages of which only the claim is left.
+pub(crate) const CLAIMED: &str = "
+    SELECT NULL::bigint AS id, coalesce(i.name, c.id1) AS name, c.id1 AS message_type,
+        c.id2 AS idempotence_id, c.sequence_instance_id, i.context_id, NULL::bigint AS position,
+        CASE WHEN c.processed_at IS NULL THEN 'claimed' ELSE 'processed' END AS status,
+        0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
+        false AS invalid, NULL AS label, NULL::timestamptz AS leased_until, NULL AS target,
+        coalesce(c.processed_at, c.claimed_at) AS time
+    FROM inbox_claims c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
+    WHERE NOT EXISTS (
+        SELECT FROM inbox_messages m WHERE m.message_type = c.id1 AND m.idempotence_id = c.id2)";
+
+/// Every name under which a message can have a claim.
+pub(crate) const NAMES: &str = "
+    WITH owner (name) AS MATERIALIZED (
+        SELECT t.message_type FROM sequence_message_type t
+        UNION SELECT s.name FROM sequence_type s
+        UNION SELECT c.name FROM inbox_consumers c)";
+
+/// Like `CLAIMED`, for packed claims with one of these ids. Only `inbox_lookup` finds them, and it
+/// refuses an id that is empty or too long.
+pub(crate) const PACKED: &str = "
+    SELECT NULL, o.name, o.name, k.id, NULL, NULL, NULL, 'claimed', 0,
+        format('between %s and %s UTC', to_char(p.claimed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI'),
+            to_char(t.before AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI')),
+        false, NULL, false, NULL, NULL, NULL, t.before
+    FROM owner o
+    CROSS JOIN (SELECT DISTINCT id FROM unnest($1) AS id WHERE octet_length(id) BETWEEN 1 AND 1024) AS k
+    CROSS JOIN LATERAL inbox_lookup(o.name, k.id) AS p
+    CROSS JOIN LATERAL (SELECT (p.attributes ->> 'claimed_before')::timestamptz AS before) AS t
+    WHERE p.message_id IS NULL AND NOT EXISTS (
+        SELECT FROM inbox_claims c WHERE c.kind = p.kind AND c.id1 = o.name AND c.id2 = k.id)";
+
+/// The messages of a filter. Errors that differ only in numbers and ids count as the same. Dead
+/// letters come first, the newest of them at the top. Of all others, the oldest are at the top.
+#[rustfmt::skip]
+pub(crate) const FILTER: &str = concat!("
+    FROM inbox_messages m
+    CROSS JOIN LATERAL (SELECT ", status!(), " AS status,
+        CASE WHEN m.invalid THEN 'invalid' END AS flag,
+        regexp_replace(split_part(left(coalesce(m.last_error, 'no error'), 200), E'\\n', 1),
+            '[[:alnum:]-]*[0-9][[:alnum:]-]*', '#', 'g') AS error,
+        CASE m.status WHEN 'dead' THEN -1 ELSE 1 END
+            * extract(epoch FROM m.state_changed_at) AS place) AS e
+    WHERE ($1 = '' OR $1 IN (m.name, m.message_type)) AND ($2 = '' OR m.message_type = $2)
+      AND ($3 = '' OR e.error = $3) AND ($4::bigint = 0 OR m.sequence_instance_id = $4)
+      AND ($6 = '' OR m.kind = $6)
+      AND ($5 = '' OR lower(concat_ws(' ', m.name, m.context_id, m.message_type, m.idempotence_id,
+          m.type, left(m.last_error, 500)) COLLATE \"default\") LIKE $5)");
+
+pub(crate) const PAYLOADS: &str = "
+    SELECT m.id, substring(m.payload FOR 2000), coalesce(left(m.headers::text, 2000), '')
+    FROM sequenced_message m WHERE m.id = ANY ($1) AND m.payload IS NOT NULL";

@@ -1,0 +1,138 @@
+//! The table of messages that several pages show, with its links and buttons.
+
+use maud::{Markup, html};
+use tokio_postgres::Row;
+
+use crate::{
+    actions::{Action, FORCE, RETRY, SKIP},
+    database::{Filter, Session},
+    layout::{Page, causes, head, name, time},
+    picture::badge,
+};
+
+/// The status and title of each list: the tabs of the messages, and the columns of the overview.
+pub(crate) const LISTS: [(&str, &str); 7] = [
+    ("dead", "Dead letters"),
+    ("invalid", "Invalid"),
+    ("waiting", "Waiting"),
+    ("ready", "Ready"),
+    ("leased", "Leased"),
+    ("overdue", "Retry overdue"),
+    ("retry", "Retry scheduled"),
+];
+
+/// Returns the URL of a list.
+pub(crate) fn link(filter: &Filter) -> String {
+    let query = serde_urlencoded::to_string(filter).unwrap_or_default();
+    format!("/messages?{query}")
+}
+
+/// A button that sends its form. The label says what it is for, if that is not clear.
+pub(crate) fn button(action: &Action, target: &str, message: &str) -> Markup {
+    let label = (!message.is_empty()).then(|| format!("{} {message}", action.button));
+    html! { button name=(action.name) value=(target) aria-label=[label] { (action.button) } }
+}
+
+/// Returns what can be done with a message.
+fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
+    let status = row.get("status");
+    // A retry does not help a message that its sequence has rejected, and nothing else helps one
+    // that has only failed. An invalid message can be retried once its type is declared.
+    let useless = if row.get("rejected") && !row.get::<_, bool>("invalid") {
+        RETRY.name
+    } else {
+        FORCE.name
+    };
+    let is_useful = |it: &&Action| it.name != useless || status == "waiting";
+    let possible = [&RETRY, &FORCE, &SKIP].into_iter();
+    let possible = possible.filter(|it| session.may_act && it.statuses.contains(&status));
+    possible.filter(is_useful).collect()
+}
+
+/// Says why a message is still stored.
+fn details(row: &Row, payload: Option<&String>) -> Markup {
+    html! {
+        @if let Some(until) = row.get("leased_until") {
+            div { "lease expires " (time(Some(until))) }
+        } @else if let Some(waits_for) = row.get("waits_for") {
+            div { "waits for " (causes(waits_for)) }
+        }
+        @if row.get::<_, Option<&str>>("error").is_some() { span.short { (name(row, "error")) } }
+        @if let Some(number @ 2..) = row.get::<_, Option<i32>>("attempts") {
+            " " small { (number) " failures" }
+        }
+        @if let Some(payload) = payload {
+            details { summary { "Payload" } pre { (payload) } }
+        }
+    }
+}
+
+fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Markup {
+    let target = row.get::<_, Option<&str>>("target").unwrap_or_default();
+    let [message_type, key] = ["message_type", "idempotence_id"].map(|it| row.get::<_, &str>(it));
+    let label = format!("{message_type} {key}");
+    let status = if row.get("invalid") {
+        "invalid"
+    } else {
+        row.get("status")
+    };
+    let title = html! {
+        (name(row, "message_type")) " "
+        small {
+            (name(row, "idempotence_id"))
+            @if let Some(label) = row.get::<_, Option<&str>>("label") { " · " bdi { (label) } }
+        }
+    };
+    html! {
+        tr {
+            th scope="row" {
+                @if !actions.is_empty() {
+                    input type="checkbox" name="target" value=(target) aria-label={ "Select " (label) };
+                }
+                @match row.get::<_, Option<i64>>("id") {
+                    Some(id) => a.short href={ "/messages/" (id) } { (title) },
+                    None => span.short { (title) },
+                }
+            }
+            td data-label="Context" {
+                @if let Some(id) = row.get::<_, Option<i64>>("sequence_instance_id") {
+                    a.short href={ "/contexts/" (id) } { (name(row, "context_id")) }
+                    @if let Some(position) = row.get::<_, Option<i64>>("position") {
+                        " " small { "position " (position) }
+                    }
+                }
+            }
+            td { (badge(status)) " " small { (time(row.get("time"))) } }
+            td { (details(row, payload)) }
+            td.right {
+                @for action in actions { (button(action, target, &label)) }
+            }
+        }
+    }
+}
+
+/// Lists messages. The buttons below the list are for those that are selected.
+pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
+    let payloads = session.payloads(rows).await?;
+    let payload = |row: &Row| payloads.get(&row.get::<_, Option<i64>>("id")?);
+    let actions: Vec<_> = rows.iter().map(|row| actions(session, row)).collect();
+    let has = |action: &&Action| actions.iter().flatten().any(|it| it.name == action.name);
+    Ok(html! {
+        form method="post" {
+            table {
+                (head(&["Message", "Context", "Status", "Details"], &["Actions"]))
+                @for (row, actions) in rows.iter().zip(&actions) {
+                    (message_row(row, actions, payload(row)))
+                }
+            }
+            @if actions.iter().any(|it| !it.is_empty()) {
+                p {
+                    "Selected messages: "
+                    @for action in [&RETRY, &FORCE, &SKIP].into_iter().filter(has) {
+                        (button(action, "selected", "")) " "
+                    }
+                }
+            }
+        }
+    })
+}

@@ -1,0 +1,77 @@
+//! The console with inboxes, links and scripts of other versions.
+
+use std::{fs, path::Path};
+
+use inbox_test_support::Database;
+
+use crate::{Console, INBOX, cluster, shop};
+
+#[test]
+fn an_older_inbox_gets_a_request_to_upgrade() {
+    for script in [
+        include_str!("../../../sql/released/inbox--0.3.0.sql"),
+        include_str!("../../../sql/released/inbox--0.4.0.sql"),
+    ] {
+        let database = Database::on(cluster());
+        database.execute(&format!(
+            "DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script};
+             SELECT inbox_declare_sequence('order', '1 day', '[{{\"type\": \"paid\"}}]');
+             SELECT inbox_fail('paid', '1', inbox_sequence('order', 'o'), 'refused')"
+        ));
+        let console = Console::new(&database, &[]);
+        let paths = [
+            "/contexts/1",
+            "/",
+            "/contexts?search=x",
+            "/messages",
+            "/messages/1",
+        ];
+        for path in paths {
+            let (status, page) = console.get(path);
+            assert!(
+                status == 503 && page.contains("Upgrade it to version"),
+                "{path}: {page}"
+            );
+        }
+        database.execute(INBOX);
+        for path in paths {
+            assert_eq!(console.get(path).0, 200, "{path}");
+        }
+    }
+}
+
+#[test]
+fn the_dead_letter_route_of_0_3_0_acts_on_dead_letters_only() {
+    let database = shop();
+    let console = Console::new(&database, &[]);
+    assert_eq!(console.get("/dead-letters").0, 303);
+    let two: String = database.value(
+        "SELECT string_agg(concat_ws('/', id, extract(epoch FROM state_changed_at)), '+')
+         FROM inbox_dead_letters WHERE idempotence_id IN ('invoice-41', 'invoice-42')",
+    );
+    let selected = format!("skip=selected&confirmed=yes&target={two}");
+    for (query, form, notice) in [
+        // A ninth message of this type has a scheduled retry.
+        ("?type=order.placed", "retry=all", "Retried 8 messages."),
+        ("", &selected, "Skipped 2 messages."),
+        ("?search=invoice", "skip=all", "Skip: 2 messages?"),
+    ] {
+        let (status, page) = console.post(&format!("/dead-letters{query}"), form);
+        assert!(
+            status == 200 && page.contains(notice),
+            "{status} {form}: {page}"
+        );
+    }
+}
+
+/// Internal objects and encodings can change in any version.
+#[test]
+fn the_source_names_no_internal_object() {
+    for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap() {
+        let path = file.unwrap().path();
+        let source = fs::read_to_string(&path).unwrap();
+        let mut words = source.split(|it: char| !it.is_alphanumeric() && it != '_');
+        let internal = words.find(|it| it.starts_with("_inbox_") || *it == "chr");
+        assert_eq!(internal, None, "{}", path.display());
+    }
+}
