@@ -11,12 +11,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Nobody fetches the ready messages of {{ $labels.sequence }}
+          summary: Ready messages of {{ $labels.consumer }}{{ $labels.sequence }} are not being fetched
           description: >-
-            A message of sequence {{ $labels.sequence }} has been ready for
-            {{ $value | humanizeDuration }}. Either no consumer calls inbox_next(), or a transaction
+            A message of {{ $labels.consumer }}{{ $labels.sequence }} has been ready for
+            {{ $value | humanizeDuration }}. No consumer polls, the workers are behind, or a transaction
             holds the sequence instance.
-          runbook_url: docs/operating.md#4-it-is-ready-and-nobody-takes-it
+          runbook_url: docs/operating.md#ready-messages-are-not-fetched
 
       - alert: SequentialInboxRetryNotFetched
         expr: sequential_inbox_oldest_overdue_seconds > 120
@@ -27,9 +27,9 @@ groups:
           summary: Nobody fetches the retries of {{ $labels.consumer }}{{ $labels.sequence }}
           description: >-
             A failed message of {{ $labels.consumer }}{{ $labels.sequence }} should have been retried
-            {{ $value | humanizeDuration }} ago. Either no consumer calls inbox_next() for it, or a
+            {{ $value | humanizeDuration }} ago. Either no consumer polls for it, or a
             transaction holds the message.
-          runbook_url: docs/operating.md#4-it-is-ready-and-nobody-takes-it
+          runbook_url: docs/operating.md#ready-messages-are-not-fetched
 
       - alert: SequentialInboxWaitingTooLong
         expr: sequential_inbox_oldest_waiting_seconds > 3600
@@ -41,7 +41,7 @@ groups:
           description: >-
             A message of sequence {{ $labels.sequence }} has waited for
             {{ $value | humanizeDuration }}. Its predecessor has not arrived, or has failed.
-          runbook_url: docs/operating.md#2-did-the-missing-message-arrive
+          runbook_url: docs/operating.md#a-predecessor-is-missing
 
       - alert: SequentialInboxDeadLetters
         expr: sequential_inbox_dead_letters > 0
@@ -53,7 +53,7 @@ groups:
           description: >-
             {{ $value }} failed messages of {{ $labels.consumer }}{{ $labels.message_type }} need an
             operator, who retries or skips them.
-          runbook_url: docs/operating.md#3-it-failed
+          runbook_url: docs/failures.md#dead-letters
 
       - alert: SequentialInboxInstancesExpiring
         expr: sequential_inbox_instances_expiring > 0
@@ -65,7 +65,7 @@ groups:
           description: >-
             {{ $value }} open instances of sequence {{ $labels.sequence }} have used three quarters of
             their retention. When it is over, their waiting messages become dead letters.
-          runbook_url: docs/operating.md#5-the-instance-has-expired
+          runbook_url: docs/operating.md#an-instance-has-expired
 
       - alert: SequentialInboxInstancesExpired
         # Expired instances are kept for some time, so only an increase matters.
@@ -77,7 +77,7 @@ groups:
           description: >-
             {{ $value | humanize }} instances of sequence {{ $labels.sequence }} have expired in the
             last hour. Their waiting messages are dead letters now.
-          runbook_url: docs/operating.md#5-the-instance-has-expired
+          runbook_url: docs/operating.md#an-instance-has-expired
 
       # Housekeeping.
 
@@ -93,22 +93,22 @@ groups:
           runbook_url: docs/retention.md#housekeeping
 
       - alert: SequentialInboxHousekeepingNotRun
-        # The alert above is for a worker that fails. A worker that has never run has no timestamp.
+        # The alert above is for a worker that fails. Until the first run there is no timestamp, but every inbox reports
+        # library_preloaded, as 0 or 1.
         expr: >-
           time() - sequential_inbox_housekeeping_last_run_timestamp_seconds > 900
             unless sequential_inbox_housekeeping_failures > 0
-          or sequential_inbox_library_preloaded == 1
+          or sequential_inbox_library_preloaded
             unless sequential_inbox_housekeeping_last_run_timestamp_seconds
             unless sequential_inbox_housekeeping_failures > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: The background worker does no housekeeping
+          summary: Housekeeping does not run
           description: >-
-            The background worker has not finished for more than 15 minutes, and reports no error. It
-            is switched off, or sequential_inbox.housekeeping_databases does not contain this
-            database.
+            Housekeeping has not run for more than 15 minutes, and reports no error. Schedule
+            inbox_run_housekeeping(), or check that the background worker is enabled for this database.
           runbook_url: docs/retention.md#housekeeping
 
       - alert: SequentialInboxRotationOverdue
@@ -152,7 +152,7 @@ groups:
             On average, {{ $value | humanize }} sessions of
             {{ $labels.consumer }}{{ $labels.message_type }} wait for a transaction that holds their
             message or its sequence instance.
-          runbook_url: docs/operating.md#4-it-is-ready-and-nobody-takes-it
+          runbook_url: docs/operating.md#ready-messages-are-not-fetched
 
       - alert: SequentialInboxRetryStorm
         expr: rate(sequential_inbox_retried_total[15m]) > 1
@@ -164,7 +164,7 @@ groups:
           description: >-
             Each second, {{ $value | humanize }} failed messages of
             {{ $labels.consumer }}{{ $labels.message_type }} are retried. Probably another system is
-            down, and the pause before a retry is too short.
+            down, and the backoff is too short.
           runbook_url: docs/failures.md
 
       - alert: SequentialInboxManyDuplicates

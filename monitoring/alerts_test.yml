@@ -20,9 +20,9 @@ tests:
               sequence: order
               severity: critical
             exp_annotations:
-              description: "A message of sequence order has been ready for 6m 0s. Either no consumer calls inbox_next(), or a transaction holds the sequence instance."
-              runbook_url: "docs/operating.md#4-it-is-ready-and-nobody-takes-it"
-              summary: "Nobody fetches the ready messages of order"
+              description: "A message of order has been ready for 6m 0s. No consumer polls, the workers are behind, or a transaction holds the sequence instance."
+              runbook_url: "docs/operating.md#ready-messages-are-not-fetched"
+              summary: "Ready messages of order are not being fetched"
 
   - interval: 1m
     input_series:
@@ -40,8 +40,8 @@ tests:
               consumer: billing
               severity: critical
             exp_annotations:
-              description: "A failed message of billing should have been retried 6m 0s ago. Either no consumer calls inbox_next() for it, or a transaction holds the message."
-              runbook_url: "docs/operating.md#4-it-is-ready-and-nobody-takes-it"
+              description: "A failed message of billing should have been retried 6m 0s ago. Either no consumer polls for it, or a transaction holds the message."
+              runbook_url: "docs/operating.md#ready-messages-are-not-fetched"
               summary: "Nobody fetches the retries of billing"
 
   - interval: 1m
@@ -59,7 +59,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "A message of sequence order has waited for 1h 7m 0s. Its predecessor has not arrived, or has failed."
-              runbook_url: "docs/operating.md#2-did-the-missing-message-arrive"
+              runbook_url: "docs/operating.md#a-predecessor-is-missing"
               summary: "A message of order waits too long"
 
   - interval: 1m
@@ -81,7 +81,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "2 failed messages of billing need an operator, who retries or skips them."
-              runbook_url: "docs/operating.md#3-it-failed"
+              runbook_url: "docs/failures.md#dead-letters"
               summary: "billing has dead letters"
           - exp_labels:
               message_type: paid
@@ -89,7 +89,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "1 failed messages of paid need an operator, who retries or skips them."
-              runbook_url: "docs/operating.md#3-it-failed"
+              runbook_url: "docs/failures.md#dead-letters"
               summary: "paid has dead letters"
 
   - interval: 1m
@@ -107,7 +107,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "3 open instances of sequence order have used three quarters of their retention. When it is over, their waiting messages become dead letters."
-              runbook_url: "docs/operating.md#5-the-instance-has-expired"
+              runbook_url: "docs/operating.md#an-instance-has-expired"
               summary: "Sequence instances of order will expire soon"
 
   - interval: 5m
@@ -125,7 +125,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "2 instances of sequence order have expired in the last hour. Their waiting messages are dead letters now."
-              runbook_url: "docs/operating.md#5-the-instance-has-expired"
+              runbook_url: "docs/operating.md#an-instance-has-expired"
               summary: "Sequence instances of order have expired"
 
   - interval: 1m
@@ -171,6 +171,10 @@ tests:
         values: '2x60'
       - series: 'sequential_inbox_library_preloaded{instance="scheduled"}'
         values: '0x60'
+      - series: 'sequential_inbox_housekeeping_last_run_timestamp_seconds{instance="scheduled"}'
+        values: '0+60x60'
+      - series: 'sequential_inbox_library_preloaded{instance="unscheduled"}'
+        values: '0x60'
       - series: 'sequential_inbox_housekeeping_failures{instance="scheduled"}'
         values: '0x60'
     alert_rule_test:
@@ -181,16 +185,23 @@ tests:
               instance: never
               severity: warning
             exp_annotations:
-              description: "The background worker has not finished for more than 15 minutes, and reports no error. It is switched off, or sequential_inbox.housekeeping_databases does not contain this database."
+              description: "Housekeeping has not run for more than 15 minutes, and reports no error. Schedule inbox_run_housekeeping(), or check that the background worker is enabled for this database."
               runbook_url: "docs/retention.md#housekeeping"
-              summary: "The background worker does no housekeeping"
+              summary: "Housekeeping does not run"
+          - exp_labels:
+              instance: unscheduled
+              severity: warning
+            exp_annotations:
+              description: "Housekeeping has not run for more than 15 minutes, and reports no error. Schedule inbox_run_housekeeping(), or check that the background worker is enabled for this database."
+              runbook_url: "docs/retention.md#housekeeping"
+              summary: "Housekeeping does not run"
           - exp_labels:
               instance: stopped
               severity: warning
             exp_annotations:
-              description: "The background worker has not finished for more than 15 minutes, and reports no error. It is switched off, or sequential_inbox.housekeeping_databases does not contain this database."
+              description: "Housekeeping has not run for more than 15 minutes, and reports no error. Schedule inbox_run_housekeeping(), or check that the background worker is enabled for this database."
               runbook_url: "docs/retention.md#housekeeping"
-              summary: "The background worker does no housekeeping"
+              summary: "Housekeeping does not run"
 
   - interval: 1m
     input_series:
@@ -267,7 +278,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "On average, 2.5 sessions of billing wait for a transaction that holds their message or its sequence instance."
-              runbook_url: "docs/operating.md#4-it-is-ready-and-nobody-takes-it"
+              runbook_url: "docs/operating.md#ready-messages-are-not-fetched"
               summary: "Consumers wait for each other"
 
   - interval: 1m
@@ -284,7 +295,7 @@ tests:
               consumer: billing
               severity: warning
             exp_annotations:
-              description: "Each second, 2 failed messages of billing are retried. Probably another system is down, and the pause before a retry is too short."
+              description: "Each second, 2 failed messages of billing are retried. Probably another system is down, and the backoff is too short."
               runbook_url: "docs/failures.md"
               summary: "Messages of billing fail again and again"
 

@@ -31,7 +31,7 @@ queries:
 metrics:
   - metric_name: sequential_inbox_info
     type: gauge
-    help: "Versions of the extension and of its library."
+    help: "Version of the SQL objects, and of the library if there is one."
     key_labels: [extension, library]
     values: [sequential_inbox_info]
     query_ref: samples
@@ -45,21 +45,21 @@ metrics:
   - metric_name: sequential_inbox_messages
     type: gauge
     help: "Messages that are waiting or ready."
-    key_labels: [sequence, message_type, state]
+    key_labels: [consumer, sequence, message_type, state]
     values: [sequential_inbox_messages]
     query_ref: samples
 
   - metric_name: sequential_inbox_oldest_waiting_seconds
     type: gauge
     help: "How long the oldest waiting message has waited; 0 if there is none."
-    key_labels: [sequence]
+    key_labels: [consumer, sequence]
     values: [sequential_inbox_oldest_waiting_seconds]
     query_ref: samples
 
   - metric_name: sequential_inbox_oldest_ready_seconds
     type: gauge
     help: "How long the oldest ready message has not been fetched; 0 if there is none."
-    key_labels: [sequence]
+    key_labels: [consumer, sequence]
     values: [sequential_inbox_oldest_ready_seconds]
     query_ref: samples
 
@@ -133,7 +133,7 @@ metrics:
 
   - metric_name: sequential_inbox_housekeeping_last_run_timestamp_seconds
     type: gauge
-    help: "When the background worker last finished in this database, in Unix time."
+    help: "When housekeeping last ran in this database, in Unix time."
     values: [sequential_inbox_housekeeping_last_run_timestamp_seconds]
     query_ref: samples
 

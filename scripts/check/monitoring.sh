@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the files in monitoring/. Alerts and dashboard may only use metrics that inbox_metrics() returns. The tests of the
-# alerts must pass, and a role with monitor access must be able to run the queries of the exporter.
+# alerts must pass, and a role with monitor access must be able to run the queries of both exporters, in both editions.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -9,13 +9,21 @@
 cluster_options=(--preload)
 . scripts/lib/on-server.sh
 need_command promtool prometheus
+need_command prometheus-postgres-exporter prometheus-postgres-exporter
+need_command curl curl
 
-on_database postgres --output=/dev/null <<'SQL'
-CREATE EXTENSION sequential_inbox;
-CREATE ROLE monitor;
-SELECT inbox_grant('monitor', 'monitor');
-SQL
-known=$(on_database postgres --tuples-only --no-align --command="
+editions=(extension standalone)
+on_database postgres --command="CREATE ROLE monitor LOGIN" "${editions[@]/#/--command=CREATE DATABASE }"
+on_database extension --command="CREATE EXTENSION sequential_inbox"
+on_database standalone --file=client/inbox.sql
+# A metric without a value has no sample, so each edition gets something of every kind.
+for edition in "${editions[@]}"; do
+    on_database "$edition" --output=/dev/null --file=console/example.sql --command="
+        SELECT inbox_grant('monitor', 'monitor'), inbox_put('mail', '1', payload => ''), inbox_put('push', '1', payload => '');
+        SELECT inbox_housekeeping();
+        UPDATE inbox_worker_status SET last_error_at = now()"
+done
+known=$(on_database extension --tuples-only --no-align --command="
     SELECT DISTINCT (regexp_matches(pg_get_functiondef('inbox_metrics'::regproc),
         '''(sequential_inbox_[a-z_]+)''::text, *''(?:info|gauge|counter)', 'g'))[1]")
 used=$(grep -ohE 'sequential_inbox_[a-z_]+' monitoring/alerts.yml monitoring/grafana.json | sort -u)
@@ -32,5 +40,27 @@ for metric in $known; do
     [ "$(grep -cw "$metric" "$file")" = 3 ] || fail "$file does not export $metric"
 done
 sed -n '/query: |/,/^$/p' "$file" | sed 1d >"$target/query.sql"
-on_database postgres --output=/dev/null --command="SET ROLE monitor" --file="$target/query.sql"
+for edition in "${editions[@]}"; do
+    on_database "$edition" --username=monitor --output=/dev/null --file="$target/query.sql"
+done
 say "$file: the query runs, and has all metrics"
+
+# scrape DATABASE: prints the series that postgres_exporter serves, without empty labels and its own label `server`.
+scrape() (
+    address=127.0.0.1:$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+    DATA_SOURCE_NAME="host=$PGHOST port=$PGPORT user=monitor dbname=$1 sslmode=disable" prometheus-postgres-exporter \
+        --web.listen-address="$address" --extend.query-path="$file" --disable-default-metrics --log.level=error >&2 &
+    trap 'kill $!' EXIT
+    curl --silent --fail --noproxy '*' --retry 60 --retry-delay 1 --retry-connrefused "http://$address/metrics" |
+        sed -En '/^sequential_inbox_/ { s/(server="[^"]*"|[a-z_]+=""),?//g; s/,?\} .*/}/p }'
+)
+
+file=monitoring/postgres_exporter.yaml
+for edition in "${editions[@]}"; do
+    expected=$(on_database "$edition" --tuples-only --no-align --command="
+        SELECT format('%s{%s}', name, (SELECT string_agg(format('%s=%s', key, value), ',' ORDER BY key) FROM jsonb_each(labels)))
+        FROM inbox_metrics()")
+    missing=$(comm -23 <(sort <<<"$expected") <(scrape "$edition" | sort))
+    [ -z "$missing" ] || fail "$file does not export: $missing"
+    say "$file: postgres_exporter serves all $(wc -l <<<"$expected") series of the $edition edition"
+done

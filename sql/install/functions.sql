@@ -45,9 +45,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_try_claim(text, uuid)',
         'inbox_try_claim(text, uuid, bigint)']),
     ('public', 'monitor', 'both', ARRAY[
-        'inbox_check()']),
+        'inbox_check()',
+        'inbox_metrics()']),
     ('public', 'monitor', 'extension', ARRAY[
-        'inbox_metrics()',
         'inbox_stat_counters(boolean)',
         'inbox_status()']),
     ('public', 'operator', 'both', ARRAY[
@@ -280,6 +280,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_check_dump(regclass)']),
     ('internal', 'any', 'uncompiled', ARRAY[
         '_inbox_try_claim(text, text, bigint)']),
+    ('internal', 'monitor', 'both', ARRAY[
+        '_inbox_claim_samples()',
+        '_inbox_instance_samples()',
+        '_inbox_library_samples()',
+        '_inbox_message_samples()',
+        '_inbox_status_samples()']),
     ('internal', 'operator', 'both', ARRAY[
         '_inbox_allocate_run()',
         '_inbox_check_declaration(text, interval, jsonb, text, text, interval)',
