@@ -15,14 +15,15 @@ mod tokio_postgres;
 
 /// Fails if the transaction has been aborted or ended. COMMIT alone would not: it rolls back an
 /// aborted transaction and reports no error.
-#[cfg(any(feature = "tokio-postgres", feature = "sqlx"))]
-const CHECK_TRANSACTION: &str = "SAVEPOINT inbox_commit";
+pub(crate) const CHECK_TRANSACTION: &str = "SAVEPOINT inbox_commit";
 
 /// A parameter of a statement. The statement converts it if it needs another type.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Value<'a> {
     Text(Option<Cow<'a, str>>),
-    Bytes(Option<Cow<'a, [u8]>>),
+    Bytes(Option<&'a [u8]>),
+    TextArray(Option<Vec<Option<Cow<'a, str>>>>),
+    BytesArray(Vec<Option<&'a [u8]>>),
 }
 
 /// A row that a statement returns: JSON in the first column, and bytes in all others.
@@ -35,13 +36,9 @@ pub struct Row {
 /// The transaction that a [`Call`](crate::inbox::Call) needs: a `&tokio_postgres::Transaction`, or the
 /// `&mut PgConnection` of an `sqlx::Transaction`.
 pub trait Executor<'t>: Send {
-    /// Runs a statement and returns its first row.
+    /// Runs a statement and returns its rows.
     #[doc(hidden)]
-    fn query(
-        self,
-        sql: String,
-        values: Vec<Value<'t>>,
-    ) -> BoxFuture<'t, Result<Option<Row>, Error>>;
+    fn query(self, sql: String, values: Vec<Value<'t>>) -> BoxFuture<'t, Result<Vec<Row>, Error>>;
 }
 
 /// A driver's own connection: `tokio_postgres::Client` or `sqlx::PgConnection`.
@@ -58,8 +55,20 @@ pub trait Driver: Send + 'static {
     #[doc(hidden)]
     fn handle<'t>(transaction: &'t mut Self::Transaction<'_>) -> Self::Handle<'t>;
 
+    /// Runs the statement `check`, and commits if it succeeds.
     #[doc(hidden)]
-    fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>>;
+    fn commit<'c>(
+        transaction: Self::Transaction<'c>,
+        check: String,
+    ) -> BoxFuture<'c, Result<(), Error>>;
+
+    /// Runs a statement in a transaction of its own.
+    #[doc(hidden)]
+    fn autocommit<'c>(
+        &'c mut self,
+        sql: String,
+        values: Vec<Value<'c>>,
+    ) -> BoxFuture<'c, Result<Vec<Row>, Error>>;
 }
 
 /// A connection for a [`Consumer`](crate::Consumer): a `tokio_postgres::Client`, an

@@ -1,6 +1,11 @@
 //! Errors.
 
-use std::{error::Error as StdError, iter::successors};
+use std::{error::Error as StdError, iter::successors, time::Duration};
+
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use tokio::time;
+
+use crate::Message;
 
 /// The error of a handler. The operator `?` converts any error into it.
 pub type HandlerError = Box<dyn StdError + Send + Sync>;
@@ -23,13 +28,15 @@ pub enum Error {
 
     /// The handler returned an error, panicked or took too long, or the server refused to commit
     /// what it had written.
-    #[error("the handler failed: {}", with_causes(.source))]
+    #[error("the handler failed: {}{}", with_causes(.source), why_not_recorded(.record_error))]
     #[non_exhaustive]
     Handler {
         /// What went wrong.
         source: HandlerError,
         /// See [`Error::is_stored`].
         is_stored: bool,
+        /// Why the inbox could not record the failure. It does not count as an attempt then.
+        record_error: Option<Box<Self>>,
     },
 
     /// The connection was lost during COMMIT, so the result is unknown. Let the broker deliver the
@@ -45,6 +52,25 @@ pub enum Error {
 impl Error {
     pub(crate) fn database(source: impl Into<HandlerError>) -> Self {
         Self::Database(source.into())
+    }
+
+    pub(crate) fn handler(source: HandlerError) -> Self {
+        Self::Handler {
+            source,
+            is_stored: false,
+            record_error: None,
+        }
+    }
+
+    /// Returns the name that the handler has given with [`Message::failed`], and the error without it.
+    pub(crate) fn split_name(self) -> (Option<Name>, Self) {
+        let Self::Handler { source, .. } = self else {
+            return (None, self);
+        };
+        match source.downcast::<NamedError>() {
+            Ok(named) => (Some(named.name), Self::handler(named.source)),
+            Err(source) => (None, Self::handler(source)),
+        }
     }
 
     /// The error of a failed COMMIT. The transaction is rolled back only if the server itself
@@ -90,6 +116,60 @@ impl Error {
     #[must_use]
     pub fn sqlstate(&self) -> Option<&str> {
         server_report(self).map(|report| report.sqlstate)
+    }
+}
+
+fn why_not_recorded(error: &Option<Box<Error>>) -> String {
+    let text = error
+        .as_ref()
+        .map(|it| format!("; the failure could not be recorded: {it}"));
+    text.unwrap_or_default()
+}
+
+/// Identifies a message within a batch.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Name {
+    message_type: String,
+    id: String,
+    context: Option<String>,
+}
+
+impl Name {
+    pub(crate) fn of(message: &Message<'_>) -> Self {
+        Self {
+            message_type: message.message_type.to_string(),
+            id: message.id.to_string(),
+            context: message.context.as_deref().map(str::to_owned),
+        }
+    }
+}
+
+/// The error that [`Message::failed`] returns.
+#[derive(Debug, thiserror::Error)]
+#[error("{source}")]
+pub(crate) struct NamedError {
+    pub(crate) name: Name,
+    pub(crate) source: HandlerError,
+}
+
+/// The retries of a transaction after serialization failures and deadlocks: six within about a second.
+pub(crate) struct Conflicts(ExponentialBackoff);
+
+impl Conflicts {
+    pub(crate) fn new() -> Self {
+        let pauses = ExponentialBuilder::default().with_min_delay(Duration::from_millis(10));
+        Self(pauses.with_max_times(6).with_jitter().build())
+    }
+
+    /// Waits before the next attempt. Returns `false` if there is none.
+    pub(crate) async fn may_retry(&mut self, error: &Error) -> bool {
+        if error.is_conflict()
+            && let Some(pause) = self.0.next()
+        {
+            time::sleep(pause).await;
+            return true;
+        }
+        false
     }
 }
 

@@ -16,6 +16,8 @@
 //! # }
 //! ```
 
+pub(crate) mod protocol;
+
 use std::{borrow::Cow, fmt, time::Duration};
 
 use serde::{Deserialize, de::DeserializeOwned};
@@ -23,7 +25,8 @@ use serde_json::{Value as Json, json};
 
 use crate::{
     Error, InstanceNumber, Message, RecordNumber,
-    driver::{Executor, Row, Value},
+    driver::{CHECK_TRANSACTION, Driver, Executor, Row, Value},
+    error::Conflicts,
 };
 
 /// A call of one of the inbox's functions. It does nothing until it is run.
@@ -33,14 +36,14 @@ pub struct Call<'a, T> {
     sql: &'static str,
     schema: Option<&'a str>,
     values: Vec<Value<'a>>,
-    read: fn(Option<Row>) -> Result<T, Error>,
+    read: fn(Vec<Row>) -> Result<T, Error>,
 }
 
 impl<'a, T> Call<'a, T> {
     fn new(
         sql: &'static str,
         values: impl Into<Vec<Value<'a>>>,
-        read: fn(Option<Row>) -> Result<T, Error>,
+        read: fn(Vec<Row>) -> Result<T, Error>,
     ) -> Self {
         Self {
             sql,
@@ -96,12 +99,25 @@ impl<'a, T> Call<'a, T> {
         )?)
     }
 
-    fn sql(&self) -> String {
-        let schema = self
-            .schema
-            .map(|name| format!("\"{}\".", name.replace('"', "\"\"")));
-        self.sql.replace("@.", &schema.unwrap_or_default())
+    /// Runs the call in a transaction of its own, and again after a conflict.
+    pub(crate) async fn autocommit(self, connection: &mut impl Driver) -> Result<T, Error> {
+        let mut conflicts = Conflicts::new();
+        loop {
+            match connection.autocommit(self.sql(), self.values.clone()).await {
+                Err(error) if conflicts.may_retry(&error).await => {}
+                rows => return (self.read)(rows?),
+            }
+        }
     }
+
+    fn sql(&self) -> String {
+        qualify(self.sql, self.schema)
+    }
+}
+
+fn qualify(sql: &str, schema: Option<&str>) -> String {
+    let schema = schema.map(|name| format!("\"{}\".", name.replace('"', "\"\"")));
+    sql.replace("@.", &schema.unwrap_or_default())
 }
 
 impl<T> fmt::Debug for Call<'_, T> {
@@ -118,20 +134,26 @@ fn number(value: Option<i64>) -> Value<'static> {
     Value::Text(value.map(|value| value.to_string().into()))
 }
 
+fn interval(value: Option<Duration>) -> Value<'static> {
+    Value::Text(value.map(|it| format!("{} microseconds", it.as_micros()).into()))
+}
+
 /// Postgres can store no NUL character. Headers may have one, so it is replaced.
-fn headers(value: &Json) -> Value<'static> {
+fn headers(value: &Json) -> Option<Cow<'static, str>> {
+    if value.is_null() {
+        return None;
+    }
     let json = value.to_string();
     // An escaped backslash can stand before a `u0000` that means these five letters.
     let parts = json
         .split(r"\\")
         .map(|part| part.replace(r"\u0000", r"\ufffd"));
-    let json = parts.collect::<Vec<_>>().join(r"\\");
-    Value::Text((!value.is_null()).then(|| json.into()))
+    Some(parts.collect::<Vec<_>>().join(r"\\").into())
 }
 
-fn read_json<T: DeserializeOwned>(row: Option<Row>) -> Result<T, Error> {
-    let json = row.map_or_else(|| "null".to_owned(), |row| row.json);
-    Ok(serde_json::from_str(&json)?)
+fn read_json<T: DeserializeOwned>(rows: Vec<Row>) -> Result<T, Error> {
+    let json = rows.first().map_or("null", |row| &row.json);
+    Ok(serde_json::from_str(json)?)
 }
 
 /// Claims a message for a plain consumer. Returns `true` if the message is yours, and `false` if it
@@ -227,10 +249,12 @@ pub fn sequence<'a>(name: &'a str, context: &'a str) -> Call<'a, InstanceNumber>
 }
 
 /// Returns the sequence to which a message type belongs.
-pub(crate) fn sequence_of(message_type: &str) -> Call<'_, Option<String>> {
+/// The name of a sequence without types stands for its type.
+pub(crate) fn sequence_of(message_type: &str) -> Call<'_, String> {
     Call::new(
-        "SELECT pg_catalog.to_json(t.sequence_name)::text
-         FROM @.sequence_message_type AS t WHERE t.message_type = $1",
+        "SELECT pg_catalog.to_json(COALESCE(
+             (SELECT t.sequence_name FROM @.sequence_message_type AS t WHERE t.message_type = $1),
+             $1))::text",
         [text(message_type)],
         read_json,
     )
@@ -294,9 +318,9 @@ fn receive_with<'a>(message: &'a Message<'_>, wait: &'static str) -> Call<'a, Re
             text(&*message.message_type),
             text(&*message.id),
             Value::Text(message.context.as_deref().map(Cow::Borrowed)),
-            Value::Bytes(Some(Cow::Borrowed(&message.payload))),
-            Value::Bytes(message.key.as_deref().map(Cow::Borrowed)),
-            headers(&message.headers),
+            Value::Bytes(message.nullable_payload()),
+            Value::Bytes(message.key.as_deref()),
+            Value::Text(headers(&message.headers)),
             number(message.position),
             text(wait),
         ],
@@ -324,52 +348,39 @@ pub fn next(owner: &str, instance: Option<InstanceNumber>) -> Call<'_, Option<Ne
         "SELECT pg_catalog.json_build_object(
                  'record', m.message_id, 'message_type', m.message_type, 'id', m.idempotence_id,
                  'context', m.context_id, 'position', m.\"position\", 'headers', m.headers,
-                 'released', CASE WHEN m.released THEN m.sequence_instance_id END)::text,
+                 'extra', CASE WHEN m.released THEN m.sequence_instance_id END)::text,
              m.payload, m.message_key
          FROM @.inbox_next($1::bigint, ARRAY[$2]) AS m",
         [number(instance.map(|instance| instance.0)), text(owner)],
-        |row| row.map(read_next).transpose(),
+        |mut rows| rows.pop().map(read_next).transpose(),
     )
 }
 
-/// Returns a message that [`next()`] has handed out to a transaction that ended without [`fail`]: its
-/// consumer has crashed, or has lost its session. `xmax` still names that transaction. If it only had
-/// a conflict with another one, it runs again within these five seconds.
-pub(crate) fn interrupted(owner: &str) -> Call<'_, Option<Next>> {
-    Call::new(
-        "SELECT pg_catalog.json_build_object(
-                 'record', m.id, 'message_type', m.message_type, 'id', m.idempotence_id,
-                 'context', i.context_id, 'position', m.\"position\", 'headers', m.headers)::text,
-             m.payload, m.message_key
-         FROM (SELECT $1 AS name UNION SELECT t.message_type FROM @.sequence_message_type AS t
-               WHERE t.sequence_name = $1) AS t
-         JOIN @.sequenced_message AS m ON m.message_type = t.name
-         LEFT JOIN @.sequence_instance AS i ON i.id = m.sequence_instance_id
-         WHERE m.next_attempt_at < pg_catalog.now() - '5 seconds'::interval
-             AND m.state_changed_at < pg_catalog.now() - '5 seconds'::interval
-             AND m.xmax <> 0 AND COALESCE(i.name, m.message_type) = $1
-         LIMIT 1
-         FOR UPDATE OF m SKIP LOCKED",
-        [text(owner)],
-        |row| row.map(read_next).transpose(),
-    )
+fn read_next(row: Row) -> Result<Next, Error> {
+    let (message, released) = read_stored(row)?;
+    Ok(Next {
+        message: message.without_envelope(),
+        released,
+    })
 }
 
-fn read_next(mut row: Row) -> Result<Next, Error> {
+/// Reads a stored message, and the field `extra` of its row.
+fn read_stored<T: DeserializeOwned>(mut row: Row) -> Result<(Message<'static>, T), Error> {
     #[derive(Deserialize)]
-    struct Stored {
+    struct Stored<T> {
         record: RecordNumber,
         message_type: String,
         id: String,
         context: Option<String>,
         position: Option<i64>,
         headers: Json,
-        released: Option<InstanceNumber>,
+        extra: T,
     }
-    let stored: Stored = serde_json::from_str(&row.json)?;
+    let stored: Stored<T> = serde_json::from_str(&row.json)?;
     let key = row.bytes.pop().flatten();
     let payload = row.bytes.pop().flatten();
     let message = Message {
+        is_tombstone: payload.is_none(),
         context: stored.context.map(Cow::Owned),
         position: stored.position,
         key: key.map(Cow::Owned),
@@ -377,10 +388,7 @@ fn read_next(mut row: Row) -> Result<Next, Error> {
         record: Some(stored.record),
         ..Message::new(stored.message_type, stored.id, payload.unwrap_or_default())
     };
-    Ok(Next {
-        message: message.without_envelope(),
-        released: stored.released,
-    })
+    Ok((message, stored.extra))
 }
 
 /// Records that a message has failed, and gives its claim back. Call it in a new transaction, after
@@ -397,7 +405,6 @@ pub fn fail<'a>(
     error: &'a str,
     retry_after: Option<Duration>,
 ) -> Call<'a, bool> {
-    let retry_after = retry_after.map(|it| format!("{} microseconds", it.as_micros()).into());
     Call::new(
         "SELECT @.inbox_fail(
              $1, $2, $3::bigint, $4, $5::interval, $6, $7, $8::jsonb, $9::bigint)::text",
@@ -406,10 +413,10 @@ pub fn fail<'a>(
             text(&*message.id),
             number(instance.map(|instance| instance.0)),
             text(error.replace('\0', "\u{fffd}")),
-            Value::Text(retry_after),
-            Value::Bytes(Some(Cow::Borrowed(&message.payload))),
-            Value::Bytes(message.key.as_deref().map(Cow::Borrowed)),
-            headers(&message.headers),
+            interval(retry_after),
+            Value::Bytes(message.nullable_payload()),
+            Value::Bytes(message.key.as_deref()),
+            Value::Text(headers(&message.headers)),
             number(message.position),
         ],
         read_json,
@@ -436,8 +443,6 @@ pub async fn install<C, P>(connection: &mut C) -> Result<(), Error>
 where
     C: crate::Connection<P>,
 {
-    use crate::driver::Driver;
-
     let mut transaction = connection.driver().begin().await?;
     let lock =
         "SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtext('sequential_inbox'))::text";
@@ -446,5 +451,5 @@ where
             .query(sql.to_owned(), Vec::new())
             .await?;
     }
-    C::Driver::commit(transaction).await
+    C::Driver::commit(transaction, CHECK_TRANSACTION.to_owned()).await
 }

@@ -6,17 +6,24 @@
 compile_error!("enable the feature `tokio-postgres` or `sqlx`");
 
 mod consumer;
+mod delivery;
 mod driver;
 mod error;
 pub mod inbox;
 mod message;
+mod outcome;
 mod process;
+mod put;
 mod run;
+mod sweep;
+mod worker;
 
 pub use crate::{
-    consumer::{Begun, Consumer, Outcome, Status, Work},
+    consumer::Consumer,
     driver::{Connection, Driver, Executor},
     error::{Error, HandlerError},
     message::{InstanceNumber, Message, RecordNumber},
-    process::{Handle, HandlerFuture, Swept},
+    outcome::{Begun, Outcome, Status, Work},
+    process::{Handle, HandlerFuture},
+    sweep::Swept,
 };

@@ -1,14 +1,16 @@
 //! The consumer with a handler.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
-use tokio::time;
+use tracing::warn;
 
 use crate::{
     Connection, Consumer, Error, HandlerError, Message, Outcome,
     driver::Driver,
+    inbox::protocol::{BATCH_LIMIT, Scope},
     run::{Run, one_by_one},
+    sweep::BATCH_SIZE,
 };
 
 /// What a handler returns: `Box::pin(async { … })`.
@@ -17,31 +19,19 @@ pub type HandlerFuture<'t> = BoxFuture<'t, Result<(), HandlerError>>;
 /// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
 pub type Handle<'t, C, P> = <<C as Connection<P>>::Driver as Driver>::Handle<'t>;
 
-/// How often [`Consumer::sweep_until_stopped`] looks for messages.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How many messages [`Consumer::sweep`] has taken.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct Swept {
-    /// Messages that were processed.
-    pub processed: usize,
-    /// Messages whose handler failed. The inbox retries them, or they are dead letters.
-    pub failed: usize,
-}
-
 impl Consumer {
     /// Processes a message: opens a transaction, claims or receives the message, calls the handler
     /// and commits.
     ///
     /// If this returns an outcome, acknowledge the message. If it returns an error, let the broker
-    /// deliver the message again.
+    /// redeliver the message, unless it [is stored](Error::is_stored).
     ///
     /// - After a serialization failure or a deadlock, the whole transaction runs again.
     /// - If the handler returns an error, panics or takes too long, everything that it wrote is
     ///   rolled back, and the inbox counts the failure. After the last permitted one, the message
     ///   is a dead letter, and you get an outcome.
-    /// - The handler also gets the messages that this one has released, each in its own transaction.
+    /// - With [`sequence`](Self::sequence), the handler also gets the messages that this one has
+    ///   released, each in its own transaction.
     ///
     /// The handler may borrow local variables, also in a spawned task:
     ///
@@ -82,7 +72,11 @@ impl Consumer {
     {
         let handler = one_by_one::<C::Driver, _>(handler);
         let mut run = Run::new(self, connection.driver(), handler);
-        run.process(message).await
+        let outcome = run.one(self.delivery(message)).await?;
+        if let Some(instance) = outcome.released {
+            self.log_drain(run.drain(instance).await.err());
+        }
+        Ok(outcome)
     }
 
     /// Processes many messages in one transaction, for example all that a broker returned at once.
@@ -91,10 +85,11 @@ impl Consumer {
     /// with one statement. With tokio-postgres, it can also poll many statements together, so that
     /// they are sent without waiting for each result.
     ///
-    /// If the handler fails, everything is rolled back. Then each message is processed as
-    /// [`process`](Self::process) does it, and the handler gets slices of one message.
+    /// If the handler fails, everything is rolled back. A failure is only ever recorded for one
+    /// message: the one that the handler names with [`Message::failed`], or else the one that still
+    /// fails after the batch was halved repeatedly, left half first. The others are processed again.
     ///
-    /// Returns a result for each message, in the same order. Acknowledge those with an outcome.
+    /// Returns a result for each message, in the same order, as [`process`](Self::process) does.
     ///
     /// ```no_run
     /// use sequential_inbox_client::{Consumer, Message};
@@ -124,56 +119,28 @@ impl Consumer {
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
     {
+        let deliveries: Vec<_> = messages.iter().map(|it| self.delivery(it)).collect();
         let mut run = Run::new(self, connection.driver(), handler);
-        run.batch(messages).await
-    }
-
-    /// Processes the stored messages of this consumer that are ready, each in its own transaction:
-    /// those that failed and are due again, those that an operator retries, and those that a crashed
-    /// process has left.
-    ///
-    /// Call it regularly, for example every second. With the setting `sequential_inbox.notify`, you
-    /// can also `LISTEN sequential_inbox` and call it when a message has become ready. Messages that
-    /// other processes have are skipped.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. The remaining messages stay where they are.
-    pub async fn sweep<'m, C, P, F>(&self, connection: &mut C, handler: F) -> Result<Swept, Error>
-    where
-        C: Connection<P>,
-        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
-    {
-        let handler = one_by_one::<C::Driver, _>(handler);
-        let mut run = Run::new(self, connection.driver(), handler);
-        run.hand_out(None).await
-    }
-
-    /// Calls [`sweep`](Self::sweep) every second until the token of
-    /// [`stop_with`](Self::stop_with) is cancelled. Run it in its own task.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. Call it again with a new connection.
-    pub async fn sweep_until_stopped<'m, C, P, F>(
-        &self,
-        connection: &mut C,
-        handler: F,
-    ) -> Result<Swept, Error>
-    where
-        C: Connection<P>,
-        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
-    {
-        let handler = one_by_one::<C::Driver, _>(handler);
-        let mut run = Run::new(self, connection.driver(), handler);
-        let mut total = Swept::default();
-        while !self.stop.is_cancelled() {
-            let swept = run.hand_out(None).await?;
-            total.processed += swept.processed;
-            total.failed += swept.failed;
-            let pause = time::sleep(SWEEP_INTERVAL);
-            self.stop.run_until_cancelled(pause).await;
+        let results = run.batch(&deliveries).await;
+        let released: BTreeSet<&str> = deliveries
+            .iter()
+            .zip(&results)
+            .filter_map(|(delivery, result)| result.as_ref().ok()?.released.and(delivery.context))
+            .collect();
+        for contexts in Vec::from_iter(released).chunks(BATCH_LIMIT) {
+            match run.sweep(BATCH_SIZE, Scope::Contexts(contexts)).await {
+                Ok(swept) if swept.more => break,
+                swept => self.log_drain(swept.err()),
+            }
         }
-        Ok(total)
+        results
+    }
+
+    /// The caller's own messages are committed, so a failed drain is not its error.
+    fn log_drain(&self, error: Option<Error>) {
+        if let Some(error) = error {
+            let (consumer, sqlstate) = (&*self.name, error.sqlstate());
+            warn!(consumer, sqlstate, "released messages are left to a sweep");
+        }
     }
 }

@@ -1,17 +1,32 @@
-//! Calls the handler, and takes care of retries, failures and released messages.
+//! Calls the handler, finds the message that failed, and records its failure.
 
-use std::{any::Any, collections::BTreeSet, panic::AssertUnwindSafe, time::Duration};
+use std::{
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    panic::AssertUnwindSafe,
+};
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures_util::FutureExt;
 use tokio::time;
 use tracing::{Instrument, debug, error, info_span, warn};
 
 use crate::{
-    Begun, Consumer, Error, HandlerFuture, InstanceNumber, Message, Outcome, Status, Swept, Work,
+    Consumer, Error, HandlerFuture, Message, Outcome, Status, Work,
+    consumer::Kind,
+    delivery::{Delivery, may_be_invalid},
     driver::{Driver, Executor, Value},
-    error::with_causes,
+    error::{Conflicts, Name, with_causes},
 };
+
+/// After a failure, the rest of a batch is taken again. A longer rest is halved, because otherwise
+/// the work would be quadratic when all messages fail.
+const LONGEST_REST: usize = 128;
+
+/// What is left to do for a batch. The numbers are places in the batch.
+enum Step {
+    Attempt(Vec<usize>),
+    Record(usize, Error),
+}
 
 /// Makes a handler for slices of one message from a handler for one message.
 pub(crate) fn one_by_one<'m, D: Driver, F>(
@@ -25,9 +40,9 @@ where
 
 /// A consumer with a connection and a handler.
 pub(crate) struct Run<'r, D, F> {
-    consumer: &'r Consumer,
-    connection: &'r mut D,
-    handler: F,
+    pub(crate) consumer: &'r Consumer,
+    pub(crate) connection: &'r mut D,
+    pub(crate) handler: F,
 }
 
 impl<'r, 'm, D, F> Run<'r, D, F>
@@ -43,205 +58,144 @@ where
         }
     }
 
-    /// Processes a message from the broker, and then the messages that it has released.
-    pub(crate) async fn process(&mut self, message: &Message<'m>) -> Result<Outcome, Error> {
-        let outcome = self.process_alone(message).await?;
-        self.drain(outcome.released).await;
-        Ok(outcome)
-    }
-
-    async fn process_alone(&mut self, message: &Message<'m>) -> Result<Outcome, Error> {
-        let mut pauses = conflict_pauses();
-        let result = loop {
-            match self.attempt(message).await {
-                Ok(outcome) => break Ok(outcome),
-                Err(error) if may_retry(&error, &mut pauses).await => {}
-                Err(error) => break self.record(message, error).await,
-            }
-        };
-        self.consumer.log(message, &result);
-        result
-    }
-
-    /// Processes a message in one transaction.
-    async fn attempt(&mut self, message: &Message<'m>) -> Result<Outcome, Error> {
-        match self.consumer.begin(self.connection, message).await? {
-            Begun::Work(work) => handle(self.consumer, work, &mut self.handler, &[message]).await,
-            Begun::Done(outcome) => Ok(outcome),
+    /// Processes a message, or records its failure.
+    pub(crate) async fn one(&mut self, delivery: Delivery<'_, 'm>) -> Result<Outcome, Error> {
+        match self.attempt(&[delivery]).await {
+            Ok(mut outcomes) => Ok(outcomes.swap_remove(0)),
+            Err(error) => self.record(delivery, error).await,
         }
     }
 
-    /// Processes many messages in one transaction. If that fails, processes each one alone.
-    pub(crate) async fn batch(&mut self, messages: &[Message<'m>]) -> Vec<Result<Outcome, Error>> {
-        // Two batches lock the instances that they share in the same order.
-        let mut order: Vec<usize> = (0..messages.len()).collect();
-        order.sort_by_key(|&place| &messages[place].context);
-        let sorted: Vec<_> = order.iter().map(|&place| &messages[place]).collect();
-
-        let mut pauses = conflict_pauses();
-        let mut results: Vec<Result<Outcome, Error>> = loop {
-            match self.attempt_batch(&sorted).await {
-                Ok(outcomes) => break outcomes.into_iter().map(Ok).collect(),
-                Err(error) if may_retry(&error, &mut pauses).await => {}
-                Err(_) => break Vec::new(),
-            }
-        };
-        if results.is_empty() {
-            results = self.process_each(&sorted).await;
+    /// Processes messages in one transaction, or in several if some of them fail.
+    pub(crate) async fn batch(
+        &mut self,
+        batch: &[Delivery<'_, 'm>],
+    ) -> Vec<Result<Outcome, Error>> {
+        let mut all: Vec<usize> = (0..batch.len()).collect();
+        if self.consumer.kind != Kind::Protocol {
+            // These handlers may rely on it to lock their own rows in the same order in every batch.
+            all.sort_by_key(|&place| &batch[place].message.context);
         }
-
-        let released: BTreeSet<_> = results
-            .iter()
-            .flatten()
-            .filter_map(|outcome| outcome.released)
-            .collect();
-        for instance in released {
-            self.drain(Some(instance)).await;
-        }
-        let mut results: Vec<_> = order.into_iter().zip(results).collect();
-        results.sort_by_key(|(place, _)| *place);
-        results.into_iter().map(|(_, result)| result).collect()
-    }
-
-    /// Processes each message alone. If one was neither processed nor stored, the later ones of its
-    /// context would overtake it. So they fail, too.
-    async fn process_each(&mut self, messages: &[&Message<'m>]) -> Vec<Result<Outcome, Error>> {
+        let mut steps = vec![Step::Attempt(all)];
+        let mut results = BTreeMap::new();
+        // The contexts of messages that were neither processed nor stored. The inbox does not know
+        // of those, so it would let later ones overtake.
         let mut stuck = BTreeSet::new();
-        let mut results = Vec::with_capacity(messages.len());
-        for message in messages {
-            let result = if message.context.is_some() && stuck.contains(&message.context) {
-                let text = "an earlier message of its context was not processed";
-                Err(Error::database(text))
-            } else {
-                self.process_alone(message).await
-            };
-            if let Err(error) = &result
-                && self.consumer.is_sequence
-                && !error.is_stored()
-                && !matches!(error, Error::InvalidMessage(_))
-            {
-                stuck.insert(&message.context);
+        while let Some(step) = steps.pop() {
+            let is_stuck = |place: usize| batch[place].context.is_some_and(|it| stuck.contains(it));
+            match step {
+                Step::Attempt(mut places) => {
+                    places.retain(|&place| !is_stuck(place));
+                    let part: Vec<_> = places.iter().map(|&place| batch[place]).collect();
+                    match self.attempt(&part).await {
+                        Ok(done) => {
+                            results.extend(places.into_iter().zip(done.into_iter().map(Ok)))
+                        }
+                        Err(error) => steps.extend(split(batch, &places, error).into_iter().rev()),
+                    }
+                }
+                Step::Record(place, _) if is_stuck(place) => {}
+                Step::Record(place, error) => {
+                    let result = self.record(batch[place], error).await;
+                    if let Err(error) = &result
+                        && !error.is_stored()
+                        && !matches!(error, Error::InvalidMessage(_))
+                    {
+                        stuck.extend(batch[place].context);
+                    }
+                    results.insert(place, result);
+                }
             }
-            results.push(result);
         }
-        results
+        let held_back = || {
+            Err(Error::database(
+                "an earlier message of its context was not processed",
+            ))
+        };
+        (0..batch.len())
+            .map(|place| results.remove(&place).unwrap_or_else(held_back))
+            .collect()
     }
 
-    async fn attempt_batch(&mut self, messages: &[&Message<'m>]) -> Result<Vec<Outcome>, Error> {
-        let mut transaction = self.connection.begin().await?;
-        let taken = self.consumer.take_all::<D>(&mut transaction, messages);
-        let outcomes = taken.await?;
-        let is_new = |outcome: &Outcome| outcome.status == Status::Processed;
-        let each = messages.iter().zip(&outcomes);
-        let new: Vec<_> = each
-            .filter_map(|(it, outcome)| is_new(outcome).then_some(*it))
+    /// Processes messages in one transaction, which runs again after a conflict.
+    async fn attempt(&mut self, part: &[Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
+        if part.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut conflicts = Conflicts::new();
+        loop {
+            match self.transaction(part).await {
+                Err(error) if conflicts.may_retry(&error).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn transaction(&mut self, part: &[Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
+        let (work, outcomes) = self.consumer.open(self.connection, part).await?;
+        let taken: Vec<_> = part
+            .iter()
+            .zip(&outcomes)
+            .filter_map(|(it, outcome)| (outcome.status == Status::Processed).then_some(it.message))
             .collect();
-        let work = Work::<D>::new(transaction);
-        if new.is_empty() {
+        if taken.is_empty() {
             work.commit().await?;
         } else {
-            handle(self.consumer, work, &mut self.handler, &new).await?;
+            handle(self.consumer, work, &mut self.handler, &taken).await?;
+        }
+        for (delivery, outcome) in part.iter().zip(&outcomes) {
+            self.consumer.log(delivery.message, Ok(outcome));
         }
         Ok(outcomes)
     }
 
-    /// Lets the inbox count a failure of the handler. Returns an outcome if the message need not
-    /// be delivered again.
-    async fn record(&mut self, message: &Message<'_>, error: Error) -> Result<Outcome, Error> {
-        let Error::Handler { source, .. } = error else {
-            return Err(error);
-        };
-        let text = with_causes(&source);
-        let mut pauses = conflict_pauses();
-        let recorded = loop {
-            match self.consumer.fail(self.connection, message, &text).await {
-                Err(error) if may_retry(&error, &mut pauses).await => {}
-                recorded => break recorded,
-            }
-        };
-        let is_stored = recorded.is_ok();
-        match recorded {
-            Ok(Some(outcome)) => Ok(outcome),
-            _ => Err(Error::Handler { source, is_stored }),
-        }
-    }
-
-    /// Processes the messages that were released. After an error, the next sweep processes them.
-    async fn drain(&mut self, instance: Option<InstanceNumber>) {
-        if instance.is_some()
-            && let Err(error) = self.hand_out(instance).await
-        {
-            let (consumer, sqlstate) = (&*self.consumer.name, error.sqlstate());
-            warn!(consumer, sqlstate, "released messages are left to a sweep");
-        }
-    }
-
-    /// Records a failure for each message that has ended its consumer or its session. Otherwise it
-    /// would come first again, and all others would wait. Returns their number.
-    async fn record_interrupted(&mut self) -> Result<usize, Error> {
-        let mut count = 0;
-        while !self.consumer.stop.is_cancelled()
-            && let Some(message) = self.consumer.interrupted(self.connection).await?
-        {
-            let failure = Error::Handler {
-                source: "the consumer or its session ended in the handler".into(),
-                is_stored: false,
-            };
-            let result = self.record(&message, failure).await;
-            self.consumer.log(&message, &result);
-            if let Err(error) = result
-                && !error.is_stored()
-            {
-                return Err(error);
-            }
-            count += 1;
-        }
-        Ok(count)
-    }
-
-    /// Processes stored messages until there are none: of this instance, or of any.
-    pub(crate) async fn hand_out(
+    pub(crate) async fn record(
         &mut self,
-        instance: Option<InstanceNumber>,
-    ) -> Result<Swept, Error> {
-        let mut swept = Swept::default();
-        if instance.is_none() {
-            swept.failed = self.record_interrupted().await?;
-        }
-        let mut pauses = conflict_pauses();
-        while !self.consumer.stop.is_cancelled() {
-            let (work, message) = match self.consumer.next(self.connection, instance).await {
-                Ok(Some(next)) => next,
-                Ok(None) => break,
-                Err(error) if may_retry(&error, &mut pauses).await => continue,
-                Err(error) => return Err(error),
-            };
-            let result = match handle(self.consumer, work, &mut self.handler, &[&message]).await {
-                // The message is ready again, and so it comes next.
-                Err(error) if may_retry(&error, &mut pauses).await => continue,
-                Err(error) => self.record(&message, error).await,
-                outcome => outcome,
-            };
-            self.consumer.log(&message, &result);
-            pauses = conflict_pauses();
-            match result {
-                Ok(outcome) if outcome.status == Status::Processed => {
-                    swept.processed += 1;
-                    if instance.is_some() && outcome.released.is_none() {
-                        break;
-                    }
-                }
-                Ok(_) => swept.failed += 1,
-                Err(error) if error.is_stored() => swept.failed += 1,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(swept)
+        delivery: Delivery<'_, 'm>,
+        error: Error,
+    ) -> Result<Outcome, Error> {
+        self.consumer.record(self.connection, delivery, error).await
     }
 }
 
+/// Returns the steps that follow when a part of a batch has failed.
+fn split(batch: &[Delivery<'_, '_>], part: &[usize], error: Error) -> Vec<Step> {
+    if let [place] = *part {
+        return vec![Step::Record(place, error)];
+    }
+    let (name, error) = error.split_name();
+    let named = name.and_then(|name| {
+        part.iter()
+            .position(|&it| Name::of(batch[it].message) == name)
+    });
+    let Some(named) = named else {
+        return halves(part).into();
+    };
+    // Its predecessors must commit before the failure is recorded, and its successors afterwards.
+    // Other contexts can join the successors, which often saves a transaction. They do so only
+    // once, so that their handler does not run again for each further failure.
+    let (failed, is_first_failure) = (part[named], part.len() == batch.len());
+    let context = batch[failed].context;
+    let (before, mut rest): (Vec<usize>, Vec<usize>) = part[..named]
+        .iter()
+        .partition(|&&it| !is_first_failure || context.is_some() && batch[it].context == context);
+    rest.extend(&part[named + 1..]);
+    let mut steps = vec![Step::Attempt(before), Step::Record(failed, error)];
+    if rest.len() > LONGEST_REST {
+        steps.extend(halves(&rest));
+    } else {
+        steps.push(Step::Attempt(rest));
+    }
+    steps
+}
+
+fn halves(part: &[usize]) -> [Step; 2] {
+    let (left, right) = part.split_at(part.len() / 2);
+    [left, right].map(|half| Step::Attempt(half.to_vec()))
+}
+
 /// Calls the handler in an open transaction and commits.
-async fn handle<'m, D, F>(
+pub(crate) async fn handle<'m, D, F>(
     consumer: &Consumer,
     mut work: Work<'_, D>,
     handler: &mut F,
@@ -255,13 +209,11 @@ where
         // A statement goes on when its future is dropped, and the connection waits for it.
         let limit = Value::Text(Some(limit.as_millis().max(1).to_string().into()));
         let set = "SELECT pg_catalog.set_config('statement_timeout', $1, true)".to_owned();
-        D::handle(work.transaction())
-            .query(set, vec![limit])
-            .await?;
+        work.handle().query(set, vec![limit]).await?;
     }
     let (count, id) = (messages.len(), &*messages[0].id);
     let span = info_span!("handler", consumer = consumer.name, count, id);
-    let future = async { handler(D::handle(work.transaction()), messages).await };
+    let future = async { handler(work.handle(), messages).await };
     // After a panic, the transaction is rolled back.
     let future = AssertUnwindSafe(future).catch_unwind().instrument(span);
     let result = match consumer.timeout {
@@ -278,10 +230,7 @@ where
         Ok(Err(panic)) => format!("panic: {}", panic_text(&*panic)).into(),
         Err(elapsed) => elapsed.into(),
     };
-    Err(Error::Handler {
-        source: failure,
-        is_stored: false,
-    })
+    Err(Error::handler(failure))
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> &str {
@@ -290,32 +239,69 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("unknown reason")
 }
 
-/// The pauses before a transaction runs again because another one was faster: six within about a
-/// second.
-fn conflict_pauses() -> ExponentialBackoff {
-    let pauses = ExponentialBuilder::default().with_min_delay(Duration::from_millis(10));
-    pauses.with_max_times(6).with_jitter().build()
-}
-
-/// Waits before the next attempt. Returns `false` if there is none.
-async fn may_retry(error: &Error, pauses: &mut ExponentialBackoff) -> bool {
-    if !error.is_conflict() {
-        return false;
-    }
-    let pause = pauses.next();
-    time::sleep(pause.unwrap_or_default()).await;
-    pause.is_some()
+/// Whether another transaction was in the way. The inbox then ends the lease, and counts no attempt.
+fn is_contention(sqlstate: Option<&str>) -> bool {
+    matches!(sqlstate, Some("40001" | "40P01" | "55P03"))
 }
 
 impl Consumer {
+    /// Records why a message was not processed. Returns an outcome if it is not going to be retried.
+    pub(crate) async fn record<D: Driver>(
+        &self,
+        connection: &mut D,
+        delivery: Delivery<'_, '_>,
+        error: Error,
+    ) -> Result<Outcome, Error> {
+        let (_, error) = error.split_name();
+        let sqlstate = error.sqlstate().map(str::to_owned);
+        let sqlstate = sqlstate.as_deref();
+        let result = match error {
+            Error::Handler { source, .. } => {
+                // Without a SQLSTATE, a conflict counts as an attempt, too.
+                let sqlstate = sqlstate.filter(|_| self.kind == Kind::Protocol);
+                let text = with_causes(&source);
+                match self
+                    .record_failure(connection, delivery, &text, sqlstate)
+                    .await
+                {
+                    Ok(Some(outcome)) => Ok(outcome),
+                    recorded => Err(Error::Handler {
+                        source,
+                        is_stored: recorded.is_ok(),
+                        record_error: recorded.err().map(Box::new),
+                    }),
+                }
+            }
+            Error::InvalidMessage(source) | Error::Database(source)
+                if delivery.uses_take && (may_be_invalid(sqlstate) || is_contention(sqlstate)) =>
+            {
+                let text = with_causes(&source);
+                let recorded = self
+                    .record_failure(connection, delivery, &text, sqlstate)
+                    .await;
+                recorded.map(|outcome| outcome.unwrap_or(Outcome::new(Status::NotTaken)))
+            }
+            error => Err(error),
+        };
+        self.log(delivery.message, result.as_ref());
+        result
+    }
+
     /// Logs the result for a message. Does not log error texts, because they may quote the payload.
-    fn log(&self, message: &Message<'_>, result: &Result<Outcome, Error>) {
+    pub(crate) fn log(&self, message: &Message<'_>, result: Result<&Outcome, &Error>) {
         let (consumer, message_type, id) = (&*self.name, &*message.message_type, &*message.id);
-        match result.as_ref().map(|outcome| outcome.status) {
+        match result.map(|outcome| outcome.status) {
             Ok(status @ (Status::Rejected | Status::DeadLetter)) => {
                 error!(consumer, message_type, id, ?status, "dead letter");
             }
             Ok(status) => debug!(consumer, message_type, id, ?status, "done"),
+            Err(Error::Handler {
+                record_error: Some(error),
+                ..
+            }) => {
+                let sqlstate = error.sqlstate();
+                error!(consumer, message_type, id, sqlstate, "failure not recorded");
+            }
             Err(error) => {
                 let (sqlstate, is_stored) = (error.sqlstate(), error.is_stored());
                 warn!(consumer, message_type, id, sqlstate, is_stored, "failed");

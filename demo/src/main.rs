@@ -92,6 +92,7 @@ async fn run(cluster: &Cluster, client: &Client, broker: &Broker) -> anyhow::Res
         database: format!("{} application_name=service", cluster.dsn()),
         orders: Consumer::sequence("orders")
             .retry_after(Duration::from_millis(100))
+            .lease(Duration::from_secs(1))
             .stop_with(stop.clone()),
     };
     let consumers = async {

@@ -19,6 +19,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_done()',
         'inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint)',
         'inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint)',
+        'inbox_fail_attempt(text, text, text, bytea, text, text, bigint, bytea, jsonb, integer, interval)',
         'inbox_fail_message(bigint, text, interval)',
         'inbox_next(bigint, text[])',
         'inbox_poll(text, integer, interval, integer, interval, text[], integer)',

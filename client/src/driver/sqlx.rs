@@ -5,7 +5,7 @@ use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row as _, Transaction, postgres::PgRow,
 };
 
-use super::{CHECK_TRANSACTION, Driver, Executor, Row, Value};
+use super::{Driver, Executor, Row, Value};
 use crate::Error;
 
 fn read(row: &PgRow) -> Result<Row, sqlx::Error> {
@@ -18,11 +18,7 @@ fn read(row: &PgRow) -> Result<Row, sqlx::Error> {
 }
 
 impl<'t> Executor<'t> for &'t mut PgConnection {
-    fn query(
-        self,
-        sql: String,
-        values: Vec<Value<'t>>,
-    ) -> BoxFuture<'t, Result<Option<Row>, Error>> {
+    fn query(self, sql: String, values: Vec<Value<'t>>) -> BoxFuture<'t, Result<Vec<Row>, Error>> {
         Box::pin(async move {
             // Without a transaction, a claim would be committed before the message is processed.
             if !self.is_in_transaction() {
@@ -32,12 +28,16 @@ impl<'t> Executor<'t> for &'t mut PgConnection {
             let mut query = sqlx::query(AssertSqlSafe(sql));
             for value in values {
                 query = match value {
-                    Value::Text(value) => query.bind(value.map(String::from)),
-                    Value::Bytes(value) => query.bind(value.map(Vec::from)),
+                    Value::Text(value) => query.bind(value),
+                    Value::Bytes(value) => query.bind(value),
+                    Value::TextArray(value) => query.bind(value),
+                    Value::BytesArray(value) => query.bind(value),
                 };
             }
-            let row = query.fetch_optional(self).await.map_err(Error::database)?;
-            row.as_ref().map(read).transpose().map_err(Error::database)
+            let rows = query.fetch_all(self).await.map_err(Error::database)?;
+            rows.iter()
+                .map(|row| read(row).map_err(Error::database))
+                .collect()
         })
     }
 }
@@ -54,13 +54,31 @@ impl Driver for PgConnection {
         transaction
     }
 
-    fn commit<'c>(mut transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
+    fn commit<'c>(
+        mut transaction: Self::Transaction<'c>,
+        check: String,
+    ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
-            sqlx::raw_sql(CHECK_TRANSACTION)
+            sqlx::raw_sql(AssertSqlSafe(check))
                 .execute(&mut *transaction)
                 .await
                 .map_err(Error::database)?;
             transaction.commit().await.map_err(Error::at_commit)
+        })
+    }
+
+    fn autocommit<'c>(
+        &'c mut self,
+        sql: String,
+        values: Vec<Value<'c>>,
+    ) -> BoxFuture<'c, Result<Vec<Row>, Error>> {
+        Box::pin(async move {
+            // sqlx prepares a statement in one round trip and runs it in another. Outside a
+            // transaction, PgBouncer could send them to different sessions.
+            let mut transaction = Driver::begin(self).await?;
+            let rows = Self::handle(&mut transaction).query(sql, values).await?;
+            transaction.commit().await.map_err(Error::at_commit)?;
+            Ok(rows)
         })
     }
 }

@@ -9,7 +9,7 @@ pub(crate) fn query(
     transaction: &mut Transaction<'_>,
     sql: &str,
     values: &[Value<'_>],
-) -> Result<Option<Row>, Error> {
+) -> Result<Vec<Row>, Error> {
     let values: Vec<_> = values.iter().map(Value::typed).collect();
-    Row::first(transaction.query_typed(sql, &values))
+    Row::all(transaction.query_typed(sql, &values))
 }

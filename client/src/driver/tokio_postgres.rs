@@ -8,7 +8,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::{CHECK_TRANSACTION, Driver, Executor, Row, Value};
+use super::{Driver, Executor, Row, Value};
 use crate::Error;
 
 impl Value<'_> {
@@ -18,15 +18,16 @@ impl Value<'_> {
         match self {
             Self::Text(value) => (value, Type::TEXT),
             Self::Bytes(value) => (value, Type::BYTEA),
+            Self::TextArray(value) => (value, Type::TEXT_ARRAY),
+            Self::BytesArray(value) => (value, Type::BYTEA_ARRAY),
         }
     }
 }
 
 impl Row {
-    /// Reads the first row.
-    pub(super) fn first(
+    pub(super) fn all(
         answer: Result<Vec<tokio_postgres::Row>, tokio_postgres::Error>,
-    ) -> Result<Option<Self>, Error> {
+    ) -> Result<Vec<Self>, Error> {
         let read = |row: &tokio_postgres::Row| {
             Ok(Self {
                 json: row.try_get(0)?,
@@ -36,22 +37,18 @@ impl Row {
             })
         };
         let rows = answer.map_err(Error::database)?;
-        rows.first()
+        rows.iter()
             .map(read)
-            .transpose()
+            .collect::<Result<_, _>>()
             .map_err(|error: tokio_postgres::Error| Error::database(error))
     }
 }
 
 impl<'t> Executor<'t> for &'t Transaction<'_> {
-    fn query(
-        self,
-        sql: String,
-        values: Vec<Value<'t>>,
-    ) -> BoxFuture<'t, Result<Option<Row>, Error>> {
+    fn query(self, sql: String, values: Vec<Value<'t>>) -> BoxFuture<'t, Result<Vec<Row>, Error>> {
         Box::pin(async move {
             let values: Vec<_> = values.iter().map(Value::typed).collect();
-            Row::first(self.query_typed(&sql, &values).await)
+            Row::all(self.query_typed(&sql, &values).await)
         })
     }
 }
@@ -68,9 +65,12 @@ impl Driver for Client {
         transaction
     }
 
-    fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
+    fn commit<'c>(
+        transaction: Self::Transaction<'c>,
+        check: String,
+    ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
-            let commit = format!("{CHECK_TRANSACTION}; COMMIT");
+            let commit = format!("{check}; COMMIT");
             transaction
                 .batch_execute(&commit)
                 .await
@@ -78,6 +78,17 @@ impl Driver for Client {
             // The transaction is over. Its destructor does not know that and would send ROLLBACK.
             mem::forget(transaction);
             Ok(())
+        })
+    }
+
+    fn autocommit<'c>(
+        &'c mut self,
+        sql: String,
+        values: Vec<Value<'c>>,
+    ) -> BoxFuture<'c, Result<Vec<Row>, Error>> {
+        Box::pin(async move {
+            let values: Vec<_> = values.iter().map(Value::typed).collect();
+            Row::all(self.query_typed(&sql, &values).await)
         })
     }
 }

@@ -1,13 +1,13 @@
 //! Many messages in one transaction.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use inbox_test_support::wait_for;
 use sequential_inbox_client::{Consumer, Error, Message, Outcome, Status};
 use tokio::{sync::Barrier, task::block_in_place};
 use tokio_postgres::Client;
 
-use crate::setting::{Inbox, both, message, write};
+use crate::setting::{Inbox, assert_stream, both, message, poisoned, stream, write, write_all};
 
 /// Processes messages with a handler that writes their ids into the ledger, and that fails if one
 /// of them is the poison.
@@ -160,5 +160,88 @@ async fn g1_overlapping_batches_do_not_deadlock() {
         assert_eq!(times.len(), 400);
         assert!(times.values().all(|times| *times == 1));
         assert_eq!(deadlocks(&inbox), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g6_only_the_poisons_fail_and_only_their_successors_wait() {
+    for consumer in [Consumer::new("stream"), Consumer::sequence("stream")] {
+        for is_named in [true, false] {
+            let inbox = Inbox::with_stream();
+            let (mut client, messages) = (inbox.connect().await, stream(200, 10));
+            // The last one waits behind 055, so it has no chance to fail.
+            let poisons = ["020", "055", "199", "075"];
+            let results = consumer
+                .process_batch(&mut client, &messages, |tx, it| {
+                    poisoned(tx, it, &poisons, is_named)
+                })
+                .await;
+            for (n, result) in results.into_iter().enumerate() {
+                let waits = n > 20 && n % 10 == 0 || n > 55 && n % 10 == 5;
+                assert_eq!(result.is_err(), [20, 55, 199].contains(&n), "{n}");
+                match result {
+                    Ok(outcome) => assert_eq!(outcome.status != Status::Processed, waits, "{n}"),
+                    Err(error) => assert!(error.is_stored(), "{error}"),
+                }
+            }
+            let attempts =
+                "SELECT string_agg(concat_ws('|', idempotence_id, attempts, last_error), ' '
+                ORDER BY idempotence_id) FROM sequenced_message WHERE attempts > 0";
+            assert_eq!(
+                inbox.value::<String>(attempts),
+                "020|1|poison 055|1|poison 199|1|poison"
+            );
+
+            inbox.make_due();
+            let patient = consumer.clone().retry_after(Duration::from_secs(3600));
+            let sweep = patient.sweep_batch(&mut client, |tx, it| {
+                poisoned(tx, it, &poisons[3..], is_named)
+            });
+            let swept = sweep.await.unwrap();
+            assert_eq!((swept.processed, swept.failed), (18 + 2 + 1, 1));
+            assert_eq!(inbox.value::<String>(attempts), "075|1|poison");
+
+            inbox.make_due();
+            consumer.sweep_batch(&mut client, write_all).await.unwrap();
+            assert_stream(&inbox.ledger(), 200, 10);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_fails_as_a_whole_is_split_and_blames_nobody() {
+    let inbox = Inbox::with_stream();
+    let (mut client, messages, mut calls) = (inbox.connect().await, stream(8, 1), Vec::new());
+    let results = Consumer::new("stream")
+        .process_batch(&mut client, &messages, |tx, part| {
+            calls.push(format!("{}+{}", part[0].id, part.len()));
+            match part.len() {
+                8 => Box::pin(async { Err(message("placed", "a stranger").failed("no")) }),
+                4 => panic!("too many"),
+                _ => write_all(tx, part),
+            }
+        })
+        .await;
+    assert_eq!(statuses(results), [Status::Processed; 8]);
+    assert_eq!(calls.join(" "), "000+8 000+4 000+2 002+2 004+4 004+2 006+2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_may_exceed_the_limit_of_the_sql_functions() {
+    for consumer in [Consumer::new("stream"), Consumer::sequence("stream")] {
+        let inbox = Inbox::with_stream();
+        let (mut client, messages) = (inbox.connect().await, stream(10_002, 1000));
+        consumer
+            .process_batch(&mut client, &messages, write_all)
+            .await;
+        assert_stream(&inbox.ledger(), 10_002, 1000);
+        assert_eq!(
+            inbox.value::<i64>("SELECT count(DISTINCT xmin::text) FROM ledger"),
+            1
+        );
+        assert_eq!(
+            consumer.put_batch(&mut client, &messages).await.unwrap(),
+            [false; 10_002]
+        );
     }
 }

@@ -78,22 +78,42 @@ async fn scenario<C: Connection<P>, P>(connection: &mut C, inbox: &Inbox) {
     let effects: i64 = inbox.value("SELECT count(*) FROM inbox_claims WHERE id1 = 'effects'");
     assert_eq!(effects, 2 + 20);
     assert_eq!(inbox.dead_letters(), ["poison|2|poison"]);
+
+    let messages = [
+        Message::new("placed", "evt-4", b"\xff\0")
+            .key(b"\0")
+            .headers(serde_json::json!({"a": "\""})),
+        Message::tombstone("paid", "evt-5"),
+        Message::new("shipped", "evt-6", b""),
+    ]
+    .map(|it| it.context("order-2"));
+    let received = orders
+        .process_batch(connection, &messages[1..], |_, _| panic!("they wait"))
+        .await;
+    assert!(received.iter().all(|it| it.is_ok()), "{received:?}");
+    let orders = Consumer::new("orders");
+    assert_eq!(
+        orders.put_batch(connection, &messages).await.unwrap(),
+        [true, false, false]
+    );
+    let mut stored = Vec::new();
+    let sweep = orders.sweep_batch(connection, |_, messages| {
+        stored.extend(messages.iter().map(|&it| it.clone()));
+        Box::pin(async { Ok(()) })
+    });
+    sweep.await.unwrap();
+    assert!(stored.iter_mut().all(|it| it.record.take().is_some()));
+    assert_eq!(stored, messages);
 }
 
-fn deadpool(inbox: &Inbox) -> deadpool_postgres::Pool {
-    let config = inbox.database().dsn().parse().unwrap();
-    let manager = deadpool_postgres::Manager::new(config, tokio_postgres::NoTls);
-    deadpool_postgres::Pool::builder(manager).build().unwrap()
-}
-
-fn sqlx_options(inbox: &Inbox) -> PgConnectOptions {
+pub fn sqlx_options(inbox: &Inbox) -> PgConnectOptions {
     cluster().url_of(inbox.database().name()).parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deadpool_postgres() {
     let inbox = Inbox::new();
-    scenario(&mut deadpool(&inbox).get().await.unwrap(), &inbox).await;
+    scenario(&mut inbox.pool(4).get().await.unwrap(), &inbox).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -238,7 +258,7 @@ async fn with_sqlx(pool: PgPool, id: String) -> Result {
 async fn handlers_borrow_local_state_in_spawned_tasks_and_in_axum() {
     let inbox = Inbox::new();
     let pools = (
-        deadpool(&inbox),
+        inbox.pool(4),
         PgPool::connect_lazy_with(sqlx_options(&inbox)),
     );
     let spawned = tokio::spawn(with_deadpool(pools.0.clone(), "1".into()))

@@ -342,8 +342,7 @@ async fn g6_no_message_of_a_batch_overtakes_one_that_failed_and_is_not_stored() 
     assert_eq!(inbox.ledger(), ["evt-3"]);
 }
 
-/// The handler of `evt-2` ends the session, as a crash does. Its message was released before the
-/// other one, so it is always handed out first.
+/// The handler of `evt-2` ends the session, as a crash does.
 #[tokio::test(flavor = "multi_thread")]
 async fn g5_a_stored_message_that_ends_its_consumer_holds_up_no_other_context() {
     for consumer in both() {
@@ -359,11 +358,8 @@ async fn g5_a_stored_message_that_ends_its_consumer_holds_up_no_other_context() 
 
         let mut crashes = 0;
         while inbox.dead_letters().is_empty() {
-            inbox.execute(
-                "UPDATE sequenced_message SET state_changed_at = state_changed_at - interval '1 day',
-                     next_attempt_at = to_timestamp(right(idempotence_id, 1)::integer)
-                 WHERE next_attempt_at IS NOT NULL",
-            );
+            inbox.make_due();
+            inbox.expire_leases();
             for _ in 0..2 {
                 let mut client = inbox.connect().await;
                 let sweep = consumer.sweep(&mut client, |tx, message| {
@@ -380,15 +376,100 @@ async fn g5_a_stored_message_that_ends_its_consumer_holds_up_no_other_context() 
             }
             assert_eq!(inbox.ledger(), ["evt-3"]);
         }
-        assert_eq!(crashes, 2);
+        // Only a crash after an expired lease counts.
+        assert_eq!(crashes, 4);
         let [dead_letter] = &inbox.dead_letters()[..] else {
             panic!("{:?}", inbox.dead_letters());
         };
         assert!(
-            dead_letter.starts_with("evt-2|2|the consumer"),
+            dead_letter.starts_with("evt-2|2|") && dead_letter.contains("lease"),
             "{dead_letter}"
         );
     }
+}
+
+/// The test must not UPDATE the message to make time pass: that would wipe the traces that a row lock
+/// leaves in its system columns. A trigger backdates what the inbox itself writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn g5_a_late_sweep_does_not_take_a_failure_or_a_retry_for_a_crash() {
+    for (failures, consumer) in [2, 3].into_iter().flat_map(|n| both().map(|it| (n, it))) {
+        let consumer = consumer.give_up_after(3);
+        let inbox = Inbox::new();
+        inbox.execute(
+            "CREATE FUNCTION backdate() RETURNS trigger LANGUAGE plpgsql AS $$
+             BEGIN
+                 NEW.state_changed_at := NEW.state_changed_at - interval '1 hour';
+                 NEW.next_attempt_at := NEW.next_attempt_at - interval '1 hour';
+                 RETURN NEW;
+             END $$;
+             CREATE TRIGGER backdate BEFORE INSERT ON sequenced_message
+                 FOR EACH ROW EXECUTE FUNCTION backdate()",
+        );
+        let mut client = inbox.connect().await;
+        for _ in 0..failures {
+            _ = deliver(&consumer, &mut client, &message("placed", "evt-1")).await;
+        }
+        inbox.execute(
+            "CREATE TRIGGER backdate_retry BEFORE UPDATE ON sequenced_message
+                 FOR EACH ROW EXECUTE FUNCTION backdate();
+             SELECT inbox_retry(id) FROM inbox_dead_letters",
+        );
+        let sweep = consumer.sweep(&mut client, |tx, it| Box::pin(write(tx, it)));
+        let swept = sweep.await.unwrap();
+        assert_eq!(
+            (swept.processed, swept.failed),
+            (1, 0),
+            "{failures} failures"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g5_a_retry_by_an_operator_gets_a_new_budget() {
+    for consumer in both() {
+        let consumer = consumer.give_up_after(3).retry_after(Duration::ZERO);
+        let inbox = Inbox::new();
+        let mut client = inbox.connect().await;
+        for total in [3, 6] {
+            let result = consumer
+                .fail(&mut client, &message("placed", "evt-1"), "no")
+                .await;
+            assert_eq!(result.unwrap(), None);
+            let sweep = consumer.sweep(&mut client, |tx, _| Box::pin(fail(tx, "no funds")));
+            assert_eq!(sweep.await.unwrap().failed, 2);
+            assert_eq!(inbox.dead_letters(), [format!("evt-1|{total}|no funds")]);
+            inbox.execute("SELECT inbox_retry(id) FROM inbox_dead_letters");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g11_an_error_while_recording_a_failure_is_reported() {
+    for consumer in both() {
+        let inbox = Inbox::new();
+        refuse_failures(&inbox, "53100", 1);
+        let mut client = inbox.connect().await;
+        let error = deliver(&consumer, &mut client, &message("placed", "evt-1"))
+            .await
+            .unwrap_err();
+        assert!(!error.is_stored());
+        let expected = "no funds; the failure could not be recorded: db error: ERROR: no";
+        assert!(error.to_string().ends_with(expected), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g5_a_message_without_a_context_can_fail_in_an_arrival_sequence() {
+    let inbox = Inbox::new();
+    inbox.execute("SELECT inbox_declare_sequence('z', ordering => 'arrival')");
+    let (consumer, mut client) = (
+        Consumer::sequence("z").give_up_after(2),
+        inbox.connect().await,
+    );
+    for _ in 0..2 {
+        _ = deliver(&consumer, &mut client, &Message::new("z", "evt-1", b"")).await;
+    }
+    assert_eq!(inbox.dead_letters(), ["evt-1|2|no funds"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

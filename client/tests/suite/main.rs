@@ -14,4 +14,8 @@ mod examples;
 mod failures;
 mod log;
 mod order;
+mod protocol;
+mod round_trips;
 mod setting;
+mod sweep;
+mod worker;

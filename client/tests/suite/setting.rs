@@ -1,10 +1,11 @@
 //! Databases, sessions, messages and a handler for the tests.
 
-use inbox_test_support::Database;
+use deadpool_postgres::{Manager, Pool};
+use inbox_test_support::{Database, wait_for};
 use postgres::types::FromSqlOwned;
-use sequential_inbox_client::{Consumer, HandlerError, Message, Outcome, Status};
+use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message, Outcome, Status};
 use tokio::task::block_in_place;
-use tokio_postgres::{Client, NoTls, Transaction};
+use tokio_postgres::{Client, NoTls, Transaction, types::Type};
 
 /// A sequence: `placed`, then `paid`, then `shipped`.
 const ORDERS: &str = r#"SELECT inbox_declare_sequence('orders', '30 days', '[
@@ -31,6 +32,36 @@ impl Inbox {
         inbox
     }
 
+    /// Also declares the sequence `stream`, which is ordered by arrival.
+    pub fn with_stream() -> Self {
+        Self::with_stream_in(block_in_place(Database::new))
+    }
+
+    pub fn with_stream_in(database: Database) -> Self {
+        let inbox = Self(Some(database));
+        inbox.execute("SELECT inbox_declare_sequence('stream', ordering => 'arrival')");
+        // Unlike ctid, it keeps the order when several sessions write.
+        inbox.execute("ALTER TABLE ledger ADD number serial");
+        inbox
+    }
+
+    pub fn pool(&self, size: usize) -> Pool {
+        let manager = Manager::new(self.database().dsn().parse().unwrap(), NoTls);
+        Pool::builder(manager).max_size(size).build().unwrap()
+    }
+
+    pub fn count(&self, rows: &str) -> i64 {
+        self.value(&format!("SELECT count(*) FROM {rows}"))
+    }
+
+    pub fn wait_for(&self, count: i64, rows: &str) {
+        block_in_place(|| wait_for(rows, || (self.count(rows) == count).then_some(())));
+    }
+
+    pub fn expire_leases(&self) {
+        self.execute("UPDATE sequenced_message SET leased_until = leased_until - interval '1 day'");
+    }
+
     /// Returns a database without the inbox.
     pub fn empty() -> Self {
         Self(Some(block_in_place(Database::bare)))
@@ -54,7 +85,7 @@ impl Inbox {
 
     /// Returns what handlers have committed, in the order of writing.
     pub fn ledger(&self) -> Vec<String> {
-        self.value("SELECT coalesce(array_agg(entry ORDER BY ctid), '{}') FROM ledger")
+        self.value("SELECT coalesce(array_agg(entry ORDER BY to_jsonb(l) -> 'number', ctid), '{}') FROM ledger l")
     }
 
     /// Returns the state of a message, or `-` if the inbox does not know it.
@@ -124,4 +155,52 @@ pub async fn process(consumer: &Consumer, client: &mut Client, message: &Message
 /// Processes a message and returns only its status.
 pub async fn status(consumer: &Consumer, client: &mut Client, message: &Message<'_>) -> Status {
     process(consumer, client, message).await.status
+}
+
+/// Returns the messages `000`, `001` … of the sequence `stream`, dealt out to so many contexts.
+pub fn stream(count: usize, contexts: usize) -> Vec<Message<'static>> {
+    let message = |n: usize| {
+        Message::new("stream", format!("{n:03}"), b"SECRET").context((n % contexts).to_string())
+    };
+    (0..count).map(message).collect()
+}
+
+/// Checks that the ledger has each of those once, and each context in order.
+#[track_caller]
+pub fn assert_stream(ledger: &[String], count: usize, contexts: usize) {
+    let mut found: Vec<usize> = ledger.iter().map(|it| it.parse().unwrap()).collect();
+    let mut expected: Vec<usize> = (0..count).collect();
+    found.sort_by_key(|n| n % contexts);
+    expected.sort_by_key(|n| n % contexts);
+    assert_eq!(found, expected);
+}
+
+/// A handler for batches that writes the ids into the ledger, in one round trip.
+pub fn write_all<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
+    Box::pin(async move {
+        let ids: Vec<&str> = messages.iter().map(|it| &*it.id).collect();
+        tx.query_typed(
+            "INSERT INTO ledger SELECT unnest($1)",
+            &[(&ids, Type::TEXT_ARRAY)],
+        )
+        .await?;
+        Ok(())
+    })
+}
+
+/// Does the same, and then fails if it got one of the poisons.
+pub fn poisoned<'t>(
+    tx: &'t Transaction<'t>,
+    messages: &'t [&Message<'_>],
+    poisons: &'t [&str],
+    is_named: bool,
+) -> HandlerFuture<'t> {
+    Box::pin(async move {
+        write_all(tx, messages).await?;
+        match messages.iter().find(|it| poisons.contains(&&*it.id)) {
+            Some(message) if is_named => Err(message.failed("poison")),
+            Some(_) => Err("poison".into()),
+            None => Ok(()),
+        }
+    })
 }

@@ -5,19 +5,21 @@
 //!
 //! ```sql
 //! SELECT inbox_declare_sequence('customer', ordering => 'arrival');
+//! CREATE TABLE address_change (number bigserial, customer text, address text);
 //! ```
 
 use std::{env, time::Duration};
 
 use deadpool_postgres::{Manager, Pool};
+use futures_util::StreamExt;
 use rdkafka::{
     ClientConfig, Message as _,
     consumer::{Consumer as _, StreamConsumer},
-    error::KafkaError,
+    error::{KafkaError, RDKafkaErrorCode},
     message::{BorrowedMessage, Headers},
 };
-use sequential_inbox_client::{Consumer, Error, HandlerError, HandlerFuture, Message};
-use tokio::time::interval;
+use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message};
+use tokio::time::sleep;
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
@@ -28,54 +30,134 @@ pub async fn consume(
     pool: &Pool,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    let customers = Consumer::sequence("customer").stop_with(stop.clone());
-    let mut sweeps = interval(Duration::from_secs(1));
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            _ = sweeps.tick() => { customers.sweep(&mut pool.get().await?, handle).await?; }
-            record = records.recv() => {
-                let record = match record {
-                    Ok(record) => record,
-                    Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(error.into()),
-                    // The Kafka client recovers from all other errors by itself.
-                    Err(error) => {
-                        eprintln!("Kafka: {error}");
-                        continue;
-                    }
-                };
-                let mut client = pool.get().await?;
-                let message = read(&record);
-                match customers.process(&mut client, &message, handle).await {
-                    Ok(_) => {}
-                    // The inbox has stored the failed message, and `sweep` retries it. So it does
-                    // not hold up its partition.
-                    Err(error) if error.is_stored() => {}
-                    Err(Error::InvalidMessage(error)) => eprintln!("skipped {message:?}: {error}"),
-                    Err(error) => return Err(error.into()),
-                }
-                records.store_offset_from_message(&record)?;
+    let inbox = Consumer::new("customer").stop_with(stop.clone());
+    tokio::try_join!(
+        receive(&records, &inbox, pool, stop),
+        sweep(&inbox, pool, stop)
+    )?;
+    Ok(())
+}
+
+async fn receive(
+    kafka: &StreamConsumer,
+    inbox: &Consumer,
+    pool: &Pool,
+    stop: &CancellationToken,
+) -> Result<(), HandlerError> {
+    let mut batches = kafka.stream().ready_chunks(100);
+    while let Some(Some(batch)) = stop.run_until_cancelled(batches.next()).await {
+        let mut records = Vec::new();
+        for record in batch {
+            match record {
+                Ok(record) => records.push(record),
+                Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(error.into()),
+                // The Kafka client recovers from all other errors by itself.
+                Err(error) => eprintln!("Kafka: {error}"),
+            }
+        }
+        let messages: Vec<_> = records.iter().map(read).collect();
+        // Later records must not overtake these while the database is down.
+        while let Err(error) = process(inbox, pool, &messages).await {
+            eprintln!("the batch will be repeated: {error}");
+            if !pause(stop).await {
+                return Ok(());
+            }
+        }
+        for record in &records {
+            match kafka.store_offset_from_message(record) {
+                // A rebalance has revoked the partition. Its new owner gets duplicates.
+                Err(KafkaError::StoreOffset(RDKafkaErrorCode::State)) => {}
+                stored => stored?,
             }
         }
     }
+    Ok(())
 }
 
-/// Returns the message of a record. The producer has put its id into a header.
+/// Returns `Ok` if each message is processed, a duplicate, or stored in the inbox.
+async fn process(
+    inbox: &Consumer,
+    pool: &Pool,
+    messages: &[Message<'_>],
+) -> Result<(), HandlerError> {
+    let mut client = pool.get().await?;
+    for result in inbox.process_batch(&mut client, messages, handle).await {
+        if let Err(error) = result
+            && !error.is_stored()
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
+/// Processes stored messages. It has its own connection, so a backlog does not delay the broker.
+async fn sweep(
+    inbox: &Consumer,
+    pool: &Pool,
+    stop: &CancellationToken,
+) -> Result<(), HandlerError> {
+    while pause(stop).await {
+        let swept = async {
+            Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
+        };
+        if let Err(error) = swept.await {
+            eprintln!("the sweep will be repeated: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// Waits a second. Returns `false` if the program must stop.
+async fn pause(stop: &CancellationToken) -> bool {
+    let second = sleep(Duration::from_secs(1));
+    stop.run_until_cancelled(second).await.is_some()
+}
+
+/// Returns the message of a record. Without the header `id`, it becomes a dead letter. Without a
+/// key, it is deduplicated but not ordered.
 fn read<'a>(record: &'a BorrowedMessage<'_>) -> Message<'a> {
-    let text = |it: Option<&'a [u8]>| str::from_utf8(it.unwrap_or_default()).unwrap_or_default();
     let id = record
         .headers()
         .and_then(|it| it.iter().find(|it| it.key == "id")?.value);
-    let payload = record.payload().unwrap_or_default();
-    Message::new("customer", text(id), payload).context(text(record.key()))
+    let id = text(id.unwrap_or_default());
+    let mut message = match record.payload() {
+        Some(payload) => Message::new("customer", id, payload),
+        None => Message::tombstone("customer", id),
+    };
+    message.key = record.key().map(Into::into);
+    message.context = record
+        .key()
+        .filter(|it| !it.is_empty())
+        .map(|it| text(it).into());
+    // They tell an operator where a dead letter came from.
+    message.headers["partition"] = record.partition().into();
+    message.headers["offset"] = record.offset().into();
+    message
 }
 
-/// Your business logic.
-fn handle<'t>(tx: &'t Transaction<'t>, message: &'t Message<'_>) -> HandlerFuture<'t> {
+/// Returns text as it is, and other bytes in hexadecimal. A lossy conversion would merge different keys.
+fn text(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => text.to_owned(),
+        _ => bytes
+            .iter()
+            .fold(r"\x".to_owned(), |hex, it| hex + &format!("{it:02x}")),
+    }
+}
+
+/// Your business logic. Naming the message that failed spares the client a search for it.
+fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
-        let address = str::from_utf8(&message.payload)?;
-        let sql = "UPDATE customer SET address = $2 WHERE id = $1";
-        tx.execute(sql, &[&message.context, &address]).await?;
+        let (mut customers, mut addresses) = (Vec::new(), Vec::new());
+        for message in messages {
+            let address = str::from_utf8(&message.payload).map_err(|it| message.failed(it))?;
+            customers.push(&message.context);
+            addresses.push((!message.is_tombstone).then_some(address));
+        }
+        let sql = "INSERT INTO address_change (customer, address)
+                   SELECT * FROM unnest($1::text[], $2::text[])";
+        tx.execute(sql, &[&customers, &addresses]).await?;
         Ok(())
     })
 }

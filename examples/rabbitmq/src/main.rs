@@ -19,14 +19,11 @@ use futures_util::StreamExt;
 use lapin::{
     Channel, Connection, ConnectionProperties,
     message::Delivery,
-    options::{
-        BasicAckOptions, BasicConsumeOptions, BasicQosOptions, BasicRejectOptions,
-        QueueDeclareOptions,
-    },
+    options::{BasicAckOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
-use sequential_inbox_client::{Consumer, Error, HandlerError, HandlerFuture, Message};
-use tokio::time::{interval, sleep};
+use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message};
+use tokio::time::sleep;
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
@@ -59,65 +56,84 @@ pub async fn consume(
     pool: &Pool,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    let orders = Consumer::sequence("orders").stop_with(stop.clone());
-    let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
-    channel.basic_qos(20, BasicQosOptions::default()).await?;
-    let mut deliveries = channel
-        .basic_consume("orders".into(), "".into(), options, arguments)
-        .await?;
-    let mut sweeps = interval(Duration::from_secs(1));
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            _ = sweeps.tick() => {
-                if let Err(error) = sweep(&orders, pool).await {
-                    eprintln!("the next sweep goes on: {error}");
-                }
-            }
-            delivery = deliveries.next() => {
-                let delivery = delivery.ok_or("the queue was deleted")??;
-                let is_valid = loop {
-                    match process(&orders, pool, &delivery).await {
-                        Ok(is_valid) => break is_valid,
-                        Err(error) => eprintln!("the message is processed again: {error}"),
-                    }
-                    let pause = sleep(Duration::from_secs(1));
-                    if stop.run_until_cancelled(pause).await.is_none() {
-                        return Ok(());
-                    }
-                };
-                if is_valid {
-                    delivery.ack(BasicAckOptions::default()).await?;
-                } else {
-                    delivery.reject(BasicRejectOptions { requeue: false }).await?;
-                }
-            }
-        }
-    }
-}
-
-async fn sweep(orders: &Consumer, pool: &Pool) -> Result<(), HandlerError> {
-    orders.sweep(&mut pool.get().await?, handle).await?;
+    let inbox = Consumer::new("orders").stop_with(stop.clone());
+    tokio::try_join!(
+        receive(&channel, &inbox, pool, stop),
+        sweep(&inbox, pool, stop)
+    )?;
     Ok(())
 }
 
-/// Processes a delivery. Returns `false` if the inbox never accepts the message, for example because
-/// it has no id. After an error, the message must be processed again before the next one.
-async fn process(
-    orders: &Consumer,
+async fn receive(
+    channel: &Channel,
+    inbox: &Consumer,
     pool: &Pool,
-    delivery: &Delivery,
-) -> Result<bool, HandlerError> {
-    let mut client = pool.get().await?;
-    match orders.process(&mut client, &read(delivery), handle).await {
-        Err(Error::InvalidMessage(_)) => Ok(false),
-        // If the inbox has stored a failed message, `sweep` retries it.
-        Err(error) if !error.is_stored() => Err(error.into()),
-        _ => Ok(true),
+    stop: &CancellationToken,
+) -> Result<(), HandlerError> {
+    // The next batch arrives while one is processed.
+    channel.basic_qos(200, BasicQosOptions::default()).await?;
+    let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
+    let deliveries = channel.basic_consume("orders".into(), "".into(), options, arguments);
+    let mut batches = deliveries.await?.ready_chunks(100);
+    while let Some(batch) = stop.run_until_cancelled(batches.next()).await {
+        let batch = batch.ok_or("the queue was deleted")?;
+        let deliveries = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let messages: Vec<_> = deliveries.iter().map(read).collect();
+        while let Err(error) = process(inbox, pool, &messages).await {
+            eprintln!("the batch will be repeated: {error}");
+            if !pause(stop).await {
+                return Ok(());
+            }
+        }
+        if let Some(last) = deliveries.last() {
+            last.ack(BasicAckOptions { multiple: true }).await?;
+        }
     }
+    Ok(())
 }
 
-/// Returns the message of a delivery. The producer has set its properties.
+/// Returns `Ok` if each message is processed, a duplicate, or stored in the inbox.
+async fn process(
+    inbox: &Consumer,
+    pool: &Pool,
+    messages: &[Message<'_>],
+) -> Result<(), HandlerError> {
+    let mut client = pool.get().await?;
+    for result in inbox.process_batch(&mut client, messages, handle).await {
+        if let Err(error) = result
+            && !error.is_stored()
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
+/// Processes stored messages. It has its own connection, so a backlog does not delay the broker.
+async fn sweep(
+    inbox: &Consumer,
+    pool: &Pool,
+    stop: &CancellationToken,
+) -> Result<(), HandlerError> {
+    while pause(stop).await {
+        let swept = async {
+            Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
+        };
+        if let Err(error) = swept.await {
+            eprintln!("the sweep will be repeated: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// Waits a second. Returns `false` if the program must stop.
+async fn pause(stop: &CancellationToken) -> bool {
+    let second = sleep(Duration::from_secs(1));
+    stop.run_until_cancelled(second).await.is_some()
+}
+
+/// Returns the message of a delivery. Without an id or a declared type, it becomes a dead letter.
+/// Without a correlation id or a binary header `key`, it is deduplicated but not ordered.
 fn read(delivery: &Delivery) -> Message<'_> {
     let properties = &delivery.properties;
     let [message_type, id, order] = [
@@ -126,16 +142,30 @@ fn read(delivery: &Delivery) -> Message<'_> {
         properties.correlation_id(),
     ]
     .map(|property| property.as_ref().map_or("", |text| text.as_str()));
-    Message::new(message_type, id, delivery.data.as_slice()).context(order)
+    let mut message = Message::new(message_type, id, delivery.data.as_slice());
+    // AMQP properties must be UTF-8, so a binary key needs a header.
+    let headers = properties.headers().as_ref();
+    message.context = match headers.and_then(|it| it.inner().get("key")) {
+        _ if !order.is_empty() => Some(order.replace('\0', r"\x00").into()),
+        Some(AMQPValue::ByteArray(key)) => Some(key.as_slice().escape_ascii().to_string().into()),
+        _ => None,
+    };
+    message
 }
 
-/// Your business logic.
-fn handle<'t>(tx: &'t Transaction<'t>, message: &'t Message<'_>) -> HandlerFuture<'t> {
+/// Your business logic. Naming the message that failed spares the client a search for it.
+fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
-        let amount: i64 = str::from_utf8(&message.payload)?.parse()?;
-        let sql = "INSERT INTO booking (order_id, event, amount) VALUES ($1, $2, $3)";
-        tx.execute(sql, &[&message.context, &message.message_type, &amount])
-            .await?;
+        let (mut orders, mut events, mut amounts) = (Vec::new(), Vec::new(), Vec::new());
+        for message in messages {
+            let amount = String::from_utf8_lossy(&message.payload).parse::<i64>();
+            amounts.push(amount.map_err(|it| message.failed(it))?);
+            orders.push(&message.context);
+            events.push(&message.message_type);
+        }
+        let sql = "INSERT INTO booking (order_id, event, amount)
+                   SELECT * FROM unnest($1::text[], $2::text[], $3::bigint[])";
+        tx.execute(sql, &[&orders, &events, &amounts]).await?;
         Ok(())
     })
 }

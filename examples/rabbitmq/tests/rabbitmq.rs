@@ -12,7 +12,7 @@ use inbox_test_support::{Database, start_cluster, wait_for};
 use lapin::{
     BasicProperties, Channel, Connection, ConnectionProperties,
     options::{BasicPublishOptions, QueueDeclareOptions},
-    types::FieldTable,
+    types::{AMQPValue, FieldTable},
 };
 use sequential_inbox_client::HandlerError;
 use throwaway_broker::Broker;
@@ -32,11 +32,17 @@ async fn connect(broker: &Broker) -> (Connection, Channel) {
     (connection, channel)
 }
 
-async fn publish(channel: &Channel, event: &str, order: &str, id: &str, amount: &str) {
+async fn publish(channel: &Channel, event: &str, order: impl AsRef<[u8]>, id: &str, amount: &str) {
     let properties = BasicProperties::default()
         .with_type(event.into())
-        .with_message_id(id.into())
-        .with_correlation_id(order.into());
+        .with_message_id(id.into());
+    let properties = if let Ok(order) = str::from_utf8(order.as_ref()) {
+        properties.with_correlation_id(order.into())
+    } else {
+        let mut headers = FieldTable::default();
+        headers.insert("key".into(), AMQPValue::ByteArray(order.as_ref().into()));
+        properties.with_headers(headers)
+    };
     let options = BasicPublishOptions::default();
     let sent = channel.basic_publish(
         "".into(),
@@ -68,7 +74,8 @@ fn prepare(database: &Database) {
 
 fn bookings(database: &Database) -> Vec<String> {
     database.value(
-        "SELECT coalesce(array_agg(concat_ws(' ', order_id, event) ORDER BY number), '{}')
+        "SELECT coalesce(array_agg(concat_ws(' ', order_id, event)
+             ORDER BY order_id COLLATE \"C\", number), '{}')
          FROM booking",
     )
 }
@@ -102,36 +109,43 @@ async fn each_delivery_is_booked_once_and_after_its_order() {
         ("order.placed", "order-1", "evt-1", "10"),
         ("order.placed", "order-1", "evt-1", "10"),
         ("order.placed", "order-4", "evt-3", "7"),
+        ("order.new", "order-5", "undeclared", "1"),
+        ("order.placed", "", "evt-4", "1"),
+        ("order.placed", "\0\u{1}", "evt-5", "1"),
     ] {
         publish(&channel, event, order, id, amount).await;
     }
+    publish(&channel, "order.placed", b"\xff", "evt-6", "1").await;
 
     let stop = CancellationToken::new();
     let running = consume(&broker, &database, &stop).await;
-    let is_done = || (bookings(&database).len() == 3).then_some(());
+    let is_done = || (bookings(&database).len() == 6).then_some(());
     block_in_place(|| wait_for("the last delivery", is_done));
     stop.cancel();
     running.await.unwrap().unwrap();
     let expected = [
+        "\\x00\u{1} order.placed",
+        "\\xff order.placed",
         "order-1 order.placed",
         "order-1 order.paid",
         "order-4 order.placed",
+        "order.placed",
     ];
     assert_eq!(block_in_place(|| bookings(&database)), expected);
 
-    // The inbox keeps the message that has failed, and RabbitMQ the one without an id.
-    let failed: Vec<String> = block_in_place(|| {
-        database.value("SELECT array_agg(idempotence_id) FROM sequenced_message")
-    });
-    assert_eq!(failed, ["poison"]);
+    let stored =
+        "SELECT ARRAY(SELECT split_part(idempotence_id, ':', 1) FROM sequenced_message ORDER BY 1)";
+    let stored: Vec<String> = block_in_place(|| database.value(stored));
+    assert_eq!(stored, ["invalid", "poison", "undeclared"]);
     assert_eq!(waiting(&channel, "orders").await, 0);
-    assert_eq!(waiting(&channel, "orders.dead").await, 1);
+    assert_eq!(waiting(&channel, "orders.dead").await, 0);
     block_in_place(|| drop(database));
 }
 
-/// A lost connection would count as a delivery of all prefetched messages.
+/// The consumer must outlive the outage: a lost connection would count as a delivery of all
+/// prefetched messages.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_consumer_keeps_its_connection_while_the_database_is_down() {
+async fn nothing_is_lost_in_a_database_outage_or_a_change_of_consumers() {
     let cluster = block_in_place(start_cluster);
     let database = block_in_place(|| Database::on(&cluster));
     block_in_place(|| prepare(&database));
@@ -155,12 +169,29 @@ async fn the_consumer_keeps_its_connection_while_the_database_is_down() {
     }
     block_in_place(|| cluster.start().unwrap());
     block_in_place(|| wait_for("the other bookings", || is_booked(3)));
+
+    // A consumer dies in the middle of a batch, and RabbitMQ moves its deliveries to another one.
+    let mut blocker = block_in_place(|| database.observer());
+    block_in_place(|| blocker.batch_execute("BEGIN; LOCK booking").unwrap());
+    publish(&channel, "order.paid", "order-2", "evt-4", "10").await;
+    let is_blocked = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)";
+    block_in_place(|| {
+        wait_for("the handler", || {
+            database.value::<bool>(is_blocked).then_some(())
+        })
+    });
+    running.abort();
+    assert!(running.await.unwrap_err().is_cancelled());
+    let running = consume(&broker, &database, &stop).await;
+    block_in_place(|| drop(blocker));
+    block_in_place(|| wait_for("the redelivery", || is_booked(4)));
     stop.cancel();
     running.await.unwrap().unwrap();
     let expected = [
         "order-1 order.placed",
         "order-1 order.paid",
         "order-2 order.placed",
+        "order-2 order.paid",
     ];
     assert_eq!(block_in_place(|| bookings(&database)), expected);
     block_in_place(|| drop(database));

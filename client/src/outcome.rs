@@ -1,0 +1,153 @@
+//! The open transaction of a message, and its outcome.
+
+use std::{
+    fmt,
+    ops::{Deref, DerefMut},
+};
+
+use crate::{
+    Error, InstanceNumber,
+    driver::{CHECK_TRANSACTION, Driver},
+    inbox::{Decision, Received},
+};
+
+/// What [`Consumer::begin`](crate::Consumer::begin) returns.
+#[must_use]
+#[derive(Debug)]
+pub enum Begun<'c, D: Driver> {
+    /// Process the message in this transaction, and commit it.
+    Work(Work<'c, D>),
+    /// There is nothing to do. Acknowledge the message.
+    Done(Outcome),
+}
+
+/// An open transaction in which a message is processed. It rolls back when it is dropped.
+///
+/// It dereferences to the driver's transaction. With tokio-postgres, call `work.execute(…)`. With
+/// sqlx, pass `&mut **work` to `execute`.
+#[must_use = "the transaction rolls back when it is dropped"]
+pub struct Work<'c, D: Driver> {
+    transaction: D::Transaction<'c>,
+    /// The last statement before COMMIT. It fails unless the transaction is intact.
+    pub(crate) check: String,
+    pub(crate) outcome: Outcome,
+}
+
+impl<'c, D: Driver> Work<'c, D> {
+    pub(crate) async fn begin(connection: &'c mut D) -> Result<Self, Error> {
+        Ok(Self {
+            transaction: connection.begin().await?,
+            check: CHECK_TRANSACTION.to_owned(),
+            outcome: Outcome::new(Status::Processed),
+        })
+    }
+
+    /// Commits. Acknowledge the message only after this has returned an outcome.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`]: the server has rolled back, for example because an earlier statement
+    /// has failed. [`Error::CommitUnknown`]: see there.
+    pub async fn commit(self) -> Result<Outcome, Error> {
+        D::commit(self.transaction, self.check).await?;
+        Ok(self.outcome)
+    }
+
+    pub(crate) fn handle(&mut self) -> D::Handle<'_> {
+        D::handle(&mut self.transaction)
+    }
+}
+
+impl<'c, D: Driver> Deref for Work<'c, D> {
+    type Target = D::Transaction<'c>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.transaction
+    }
+}
+
+impl<D: Driver> DerefMut for Work<'_, D> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.transaction
+    }
+}
+
+impl<D: Driver> fmt::Debug for Work<'_, D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Work")
+            .field("outcome", &self.outcome)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The result for a message. It exists only after the commit, so you can acknowledge the message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// Whether the message was processed, stored or neither.
+    pub status: Status,
+    /// Why the message waits or is a dead letter, in words.
+    pub reason: Option<String>,
+    /// The message's sequence instance, if it has messages that are ready. Pass it to
+    /// [`Consumer::next`](crate::Consumer::next), unless you have passed a handler.
+    pub released: Option<InstanceNumber>,
+}
+
+impl Outcome {
+    pub(crate) fn new(status: Status) -> Self {
+        Self {
+            status,
+            reason: None,
+            released: None,
+        }
+    }
+
+    pub(crate) fn of_claim(is_claimed: bool) -> Self {
+        Self::new(if is_claimed {
+            Status::Processed
+        } else {
+            Status::Duplicate
+        })
+    }
+
+    pub(crate) fn of_take(is_taken: bool) -> Self {
+        Self::new(if is_taken {
+            Status::Processed
+        } else {
+            Status::NotTaken
+        })
+    }
+
+    pub(crate) fn of_received(received: Received) -> Self {
+        Self {
+            status: match received.decision {
+                Decision::Process => Status::Processed,
+                Decision::Buffered => Status::Buffered,
+                Decision::Rejected => Status::Rejected,
+                // The others need a message without a context, or a call that does not wait.
+                _ => Status::Duplicate,
+            },
+            reason: received.reason,
+            released: received.instance.filter(|_| received.released),
+        }
+    }
+}
+
+/// The status of a message after the commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Status {
+    /// This delivery has been processed.
+    Processed,
+    /// An earlier delivery was processed, or waits.
+    Duplicate,
+    /// The message waits for its predecessors. The inbox has stored it.
+    Buffered,
+    /// The message can never be processed in order. It is a dead letter.
+    Rejected,
+    /// The message has failed too often, or is invalid. It is a dead letter.
+    DeadLetter,
+    /// The message is a duplicate, or the inbox has stored it.
+    /// [`Consumer::new`](crate::Consumer::new) reports this for `Duplicate`, `Buffered` and `Rejected`.
+    NotTaken,
+}

@@ -1,0 +1,192 @@
+//! Processes stored messages on many connections.
+//!
+//! A worker is asleep, hungry or busy. It gets a connection before it becomes hungry, and the first
+//! hungry worker polls one message for each of them. A leased message therefore waits neither for a
+//! handler nor for the pool.
+
+use std::{
+    collections::VecDeque,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use tokio::{sync::Mutex, time};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{
+    Connection, Consumer, Error, Handle, HandlerError, HandlerFuture, Message, Swept,
+    driver::Driver,
+    inbox::protocol::{self, Polled, Scope},
+    run::{Run, one_by_one},
+};
+
+impl Consumer {
+    /// Processes stored messages with up to `concurrency` handlers at once: different contexts in
+    /// parallel, and each context in order. When the token of [`stop_with`](Self::stop_with) is
+    /// cancelled, it lets the running handlers finish and returns.
+    ///
+    /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
+    /// the pool needs more than `concurrency` connections if others share it. While the database is
+    /// down, the workers log a warning and try again.
+    ///
+    /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::{Consumer, Error};
+    ///
+    /// # async fn example(pool: deadpool_postgres::Pool) -> Result<(), Error> {
+    /// Consumer::new("orders")
+    ///     .work(|| pool.get(), 16, |transaction, message| {
+    ///         Box::pin(async {
+    ///             transaction.execute("INSERT INTO shipment VALUES ($1)", &[&message.id]).await?;
+    ///             Ok(())
+    ///         })
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The configuration is wrong: for example, the inbox or a privilege is missing, or
+    /// `concurrency` is 0.
+    pub async fn work<'m, C, P, E, G, F>(
+        &self,
+        connect: impl Fn() -> G + Sync,
+        concurrency: usize,
+        handler: F,
+    ) -> Result<Swept, Error>
+    where
+        G: Future<Output = Result<C, E>>,
+        C: Connection<P>,
+        E: Into<HandlerError>,
+        F: for<'t> Fn(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
+    {
+        if concurrency == 0 {
+            return Err(Error::database("the concurrency must be at least 1"));
+        }
+        let team = Team::new(self);
+        let worker = |_| async {
+            let mut swept = Swept::default();
+            let wake_up = || async {
+                team.sleep().await;
+                connect().await.map_err(Error::database)
+            };
+            while let Some(connection) = team.stop.run_until_cancelled(wake_up()).await {
+                let result = match connection {
+                    Ok(mut it) => team.serve(it.driver(), &handler, &mut swept).await,
+                    Err(error) => Err(error),
+                };
+                result.or_else(|error| team.survive(error))?;
+            }
+            Ok(swept)
+        };
+        self.wake.notify_one();
+        let workers: FuturesUnordered<_> = (0..concurrency).map(worker).collect();
+        let mut total = Swept::default();
+        for result in workers.collect::<Vec<Result<Swept, Error>>>().await {
+            total.add(result?);
+        }
+        Ok(total)
+    }
+}
+
+/// The state that the workers share.
+struct Team<'c> {
+    consumer: &'c Consumer,
+    /// Also cancelled by a wrong configuration.
+    stop: CancellationToken,
+    /// Only its holder wakes up, so an idle team polls once in each interval.
+    alarm: Mutex<()>,
+    /// How many workers wait for `shares`.
+    hungry: AtomicUsize,
+    /// The result of the last poll, with an entry for each worker that was hungry then. The mutex is
+    /// fair, so those workers come first.
+    shares: Mutex<VecDeque<Option<Polled>>>,
+}
+
+impl<'c> Team<'c> {
+    fn new(consumer: &'c Consumer) -> Self {
+        Self {
+            consumer,
+            stop: consumer.stop.child_token(),
+            alarm: Mutex::default(),
+            hungry: AtomicUsize::new(0),
+            shares: Mutex::default(),
+        }
+    }
+
+    async fn sleep(&self) {
+        let _alarm = self.alarm.lock().await;
+        _ = time::timeout(self.consumer.poll_interval, self.consumer.wake.notified()).await;
+    }
+
+    /// Processes messages until a poll has none for this worker.
+    async fn serve<'m, D, F>(
+        &self,
+        connection: &mut D,
+        handler: &F,
+        swept: &mut Swept,
+    ) -> Result<(), Error>
+    where
+        D: Driver,
+        F: for<'t> Fn(D::Handle<'t>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
+    {
+        let mut run = Run::new(self.consumer, connection, one_by_one::<D, _>(handler));
+        loop {
+            self.hungry.fetch_add(1, Relaxed);
+            let mut shares = self.shares.lock().await;
+            let hungry = self.hungry.fetch_sub(1, Relaxed);
+            if shares.is_empty() && !self.stop.is_cancelled() {
+                *shares = self.poll(run.connection, hungry).await?;
+            }
+            let Some(polled) = shares.pop_front().flatten() else {
+                return Ok(());
+            };
+            // A crash would now count against this message, so no other handler may start.
+            let _alone = polled.is_alone.then_some(shares);
+            swept.count(run.one(polled.delivery()).await)?;
+        }
+    }
+
+    async fn poll<D: Driver>(
+        &self,
+        connection: &mut D,
+        hungry: usize,
+    ) -> Result<VecDeque<Option<Polled>>, Error> {
+        let poll = protocol::poll(self.consumer, hungry, Scope::Heads);
+        let polled = poll.autocommit(connection).await?;
+        if polled.len() == hungry {
+            // There may be work for another one.
+            self.consumer.wake.notify_one();
+        }
+        let mut polled = polled.into_iter();
+        Ok((0..hungry).map(|_| polled.next()).collect())
+    }
+
+    /// Logs an error that may pass. Stops all workers and returns the error if it cannot.
+    fn survive(&self, error: Error) -> Result<(), Error> {
+        let cause = match &error {
+            Error::Handler {
+                record_error: Some(cause),
+                ..
+            } => cause,
+            error => error,
+        };
+        let (consumer, sqlstate) = (&*self.consumer.name, cause.sqlstate());
+        // An invalid argument, a missing database or schema, a missing object or privilege.
+        if matches!(
+            sqlstate.and_then(|it| it.get(..2)),
+            Some("22" | "3D" | "3F" | "42")
+        ) {
+            self.stop.cancel();
+            return Err(error);
+        }
+        // Only the server's texts can quote a payload.
+        let reason = sqlstate.is_none().then(|| cause.to_string());
+        warn!(consumer, sqlstate, reason, "a worker will try again");
+        Ok(())
+    }
+}

@@ -1,0 +1,116 @@
+//! Over a network, the number of requests decides the throughput.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::SeqCst},
+};
+
+use inbox_test_support::cluster;
+use sequential_inbox_client::Consumer;
+use tokio::{
+    io::{self, AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+use tokio_postgres::{Client, Config, NoTls};
+
+use crate::setting::{Inbox, assert_stream, poisoned, stream, write_all};
+
+/// Returns a session, and a function that returns the number of its requests since the last call.
+/// ROLLBACK does not count, because the client does not wait for it.
+async fn counted(inbox: &Inbox) -> (Client, impl Fn() -> usize) {
+    let server = TcpStream::connect((cluster().host(), cluster().port()))
+        .await
+        .unwrap();
+    server.set_nodelay(true).unwrap();
+    let (mut from_server, to_server) = server.into_split();
+    let (responses, mut to_client) = io::duplex(1 << 16);
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&requests);
+    tokio::spawn(async move {
+        let mut is_rollback = false;
+        while let Ok(kind) = from_server.read_u8().await {
+            let length = from_server.read_u32().await?;
+            let mut body = vec![0; length as usize - 4];
+            from_server.read_exact(&mut body).await?;
+            counter.fetch_add(usize::from(kind == b'Z' && !is_rollback), SeqCst);
+            is_rollback = body == b"ROLLBACK\0";
+            to_client
+                .write_all(&[&[kind][..], &length.to_be_bytes(), &body].concat())
+                .await?;
+        }
+        io::Result::Ok(())
+    });
+    let config: Config = inbox.database().dsn().parse().unwrap();
+    let (client, connection) = config
+        .connect_raw(io::join(responses, to_server), NoTls)
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    (client, move || requests.swap(0, SeqCst))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_needs_one_round_trip_for_the_inbox() {
+    for consumer in [Consumer::new, Consumer::sequence, Consumer::plain].map(|new| new("stream")) {
+        let inbox = Inbox::with_stream();
+        let (mut client, requests) = counted(&inbox).await;
+        let messages = stream(402, 1000);
+        // The first message of a type also checks its sequence.
+        consumer
+            .process_batch(&mut client, &messages[400..401], write_all)
+            .await;
+        requests();
+
+        let one = consumer.process(&mut client, &messages[401], |_, _| {
+            Box::pin(async { Ok(()) })
+        });
+        one.await.unwrap();
+        assert_eq!(requests(), 3, "BEGIN, the inbox, COMMIT");
+        for (part, is_named, expected) in [
+            (0..100, true, 4),
+            (100..200, true, 8),
+            (200..300, false, 53),
+        ] {
+            consumer
+                .process_batch(&mut client, &messages[part], |tx, it| {
+                    poisoned(tx, it, &["150", "299"], is_named)
+                })
+                .await;
+            assert_eq!(requests(), expected);
+        }
+        assert_eq!(inbox.count("ledger"), 299);
+        consumer
+            .put_batch(&mut client, &messages[300..400])
+            .await
+            .unwrap();
+        assert_eq!(requests(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_is_swept_or_drained_in_batches() {
+    for is_redelivered in [false, true] {
+        let inbox = Inbox::with_stream();
+        let (mut client, requests) = counted(&inbox).await;
+        let (consumer, messages) = (Consumer::sequence("stream"), stream(300, 1));
+        consumer
+            .fail(&mut client, &messages[0], "no")
+            .await
+            .unwrap();
+        consumer
+            .process_batch(&mut client, &messages[1..], write_all)
+            .await;
+        requests();
+        if is_redelivered {
+            consumer
+                .process_batch(&mut client, &messages[..1], write_all)
+                .await;
+            assert_eq!(requests(), 4 + 3 * 5 + 1);
+        } else {
+            inbox.make_due();
+            consumer.sweep_batch(&mut client, write_all).await.unwrap();
+            assert_eq!(requests(), 3 * 5 + 1);
+        }
+        assert_stream(&inbox.ledger(), 300, 1);
+    }
+}

@@ -1,0 +1,171 @@
+//! Workers process stored messages on many connections.
+
+use std::{collections::HashSet, sync::Mutex, time::Duration};
+
+use inbox_test_support::{Database, start_cluster};
+use sequential_inbox_client::{Consumer, Error, Swept};
+use sqlx::PgPool;
+use tokio::task::{JoinHandle, block_in_place};
+use tokio_postgres::Client;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    drivers::sqlx_options,
+    setting::{Inbox, assert_stream, stream, write},
+};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const BLOCKED: &str =
+    "pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'";
+const LEASED: &str = "sequenced_message WHERE leased_until > now()";
+
+fn consumer(stop: &CancellationToken) -> Consumer {
+    let consumer = Consumer::new("stream").stop_with(stop.clone());
+    consumer
+        .lease(HOUR)
+        .poll_interval(Duration::from_millis(20))
+}
+
+/// Starts four workers with a pool of this size.
+fn start(consumer: &Consumer, inbox: &Inbox, size: usize) -> JoinHandle<Result<Swept, Error>> {
+    let (consumer, pool) = (consumer.clone(), inbox.pool(size));
+    tokio::spawn(async move {
+        consumer
+            .work(|| pool.get(), 4, |tx, it| Box::pin(write(tx, it)))
+            .await
+    })
+}
+
+/// Puts messages. Their handlers wait until the returned session is dropped.
+async fn put_blocked(inbox: &Inbox, count: usize, contexts: usize) -> Client {
+    let mut client = inbox.connect().await;
+    Consumer::new("stream")
+        .put_batch(&mut client, &stream(count, contexts))
+        .await
+        .unwrap();
+    client
+        .batch_execute("BEGIN; LOCK ledger IN SHARE MODE")
+        .await
+        .unwrap();
+    client
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_running_messages_are_leased_and_a_stop_lets_them_finish() {
+    // The limit is the concurrency, then the pool, then the number of contexts.
+    for (pool, contexts, running) in [(8, 10, 4), (2, 10, 2), (8, 3, 3)] {
+        let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+        let blocker = put_blocked(&inbox, 30, contexts).await;
+        let workers = start(&consumer(&stop).poll_interval(HOUR), &inbox, pool);
+        inbox.wait_for(running, BLOCKED);
+        assert_eq!(inbox.count(LEASED), running);
+        stop.cancel();
+        drop(blocker);
+        assert_eq!(workers.await.unwrap().unwrap().processed as i64, running);
+        assert_eq!((inbox.count("ledger"), inbox.count(LEASED)), (running, 0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g6_two_teams_keep_the_order_while_messages_arrive_and_fail() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let consumer = consumer(&stop).retry_after(Duration::ZERO);
+    let teams = [(); 2].map(|()| {
+        let (consumer, pool) = (
+            consumer.clone(),
+            PgPool::connect_lazy_with(sqlx_options(&inbox)),
+        );
+        tokio::spawn(async move {
+            let seen = Mutex::new(HashSet::new());
+            consumer
+                .work(
+                    || pool.acquire(),
+                    4,
+                    |tx, message| {
+                        Box::pin(async {
+                            let insert = sqlx::query("INSERT INTO ledger VALUES ($1)");
+                            insert.bind(&*message.id).execute(tx).await?;
+                            let is_first = seen.lock().unwrap().insert(message.id.to_string());
+                            assert!(!(is_first && message.id.ends_with('7')), "it fails once");
+                            Ok(())
+                        })
+                    },
+                )
+                .await
+        })
+    });
+    let mut client = inbox.connect().await;
+    for part in stream(300, 11).chunks(7) {
+        consumer.put_batch(&mut client, part).await.unwrap();
+    }
+    inbox.wait_for(0, "sequenced_message");
+    stop.cancel();
+    let (mut processed, mut failed) = (0, 0);
+    for team in teams {
+        let swept = team.await.unwrap().unwrap();
+        processed += swept.processed;
+        failed += swept.failed;
+    }
+    assert!(
+        processed == 300 && (30..=60).contains(&failed),
+        "{processed} {failed}"
+    );
+    assert_stream(&inbox.ledger(), 300, 11);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn put_wakes_an_idle_worker() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let (consumer, mut client) = (consumer(&stop).poll_interval(HOUR), inbox.connect().await);
+    let workers = start(&consumer, &inbox, 4);
+    for (count, message) in (1..).zip(stream(5, 5)) {
+        consumer.put(&mut client, &message).await.unwrap();
+        inbox.wait_for(count, "ledger");
+    }
+    stop.cancel();
+    workers.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g3_workers_survive_a_database_crash_and_blame_no_message() {
+    let (cluster, stop) = (block_in_place(start_cluster), CancellationToken::new());
+    let inbox = Inbox::with_stream_in(block_in_place(|| Database::on(&cluster)));
+    let _blocker = put_blocked(&inbox, 30, 6).await;
+    let workers = start(&consumer(&stop).give_up_after(1), &inbox, 4);
+    inbox.wait_for(4, BLOCKED);
+    block_in_place(|| {
+        cluster
+            .stop_immediate()
+            .and_then(|()| cluster.start())
+            .unwrap()
+    });
+    inbox.wait_for(10, "ledger");
+
+    // The four interrupted messages now come alone, one after the other.
+    inbox.execute(
+        "CREATE FUNCTION is_only_suspect() RETURNS boolean LANGUAGE sql AS
+             'SELECT pg_sleep(0.05); SELECT count(*) = 0 FROM sequenced_message WHERE leased_alone';
+         ALTER TABLE ledger ADD CHECK (entry > '005' OR is_only_suspect()) NOT VALID",
+    );
+    inbox.expire_leases();
+    inbox.wait_for(30, "ledger");
+    stop.cancel();
+    assert_eq!(workers.await.unwrap().unwrap().failed, 0);
+    assert_stream(&inbox.ledger(), 30, 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g11_a_wrong_configuration_ends_the_workers() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let workers = start(&consumer(&stop).in_schema("nowhere"), &inbox, 4);
+    assert_eq!(
+        workers.await.unwrap().unwrap_err().sqlstate(),
+        Some("3F000")
+    );
+    assert!(!stop.is_cancelled());
+    let pool = inbox.pool(1);
+    let result = consumer(&stop)
+        .work(|| pool.get(), 0, |tx, it| Box::pin(write(tx, it)))
+        .await;
+    assert!(result.unwrap_err().to_string().contains("at least 1"));
+}
