@@ -93,10 +93,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put_batch(text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])',
         'inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive_batch(text[], text[], text[], bytea[], bytea[], jsonb[], bigint[])',
         'inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
         'inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
         'inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
@@ -107,6 +109,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take_batch(text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])',
         'inbox_try_claim(text, text)',
         'inbox_try_claim(text, text, bigint)',
         'inbox_try_claim(text, uuid)',
@@ -139,22 +142,28 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_version()']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_accept(sequence_type, sequenced_message, sequence_instance, bigint, text, text, text, boolean)',
+        '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], bigint[])',
         '_inbox_admit(sequence_type, text, text, text, bigint, boolean)',
         '_inbox_admit_delivery(sequence_type, text, sequenced_message, text[], text)',
         '_inbox_advance(sequence_type, sequence_instance, bigint)',
+        '_inbox_always_has_instance(sequence_type)',
         '_inbox_annotate_claim(text, text, jsonb)',
+        '_inbox_any_is_known_as(text[], text[], integer[])',
+        '_inbox_are_claimed(sequence_type, text[], text[], integer[])',
         '_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)',
         '_inbox_arrival_claim(sequence_type, text, text, text)',
         '_inbox_arrival_is_complete(sequence_type, bigint)',
+        '_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)',
         '_inbox_arrival_releasable(sequence_type, bigint)',
         '_inbox_arrival_retention()',
         '_inbox_arrival_waits_for(sequence_type, bigint)',
         '_inbox_as_text(bytea)',
         '_inbox_backdating()',
         '_inbox_backoff(integer, integer, interval)',
-        '_inbox_blame(sequence_type, sequenced_message, integer, interval)',
         '_inbox_busy_instance(text, text)',
+        '_inbox_by_instance(bigint[], integer[])',
         '_inbox_catch_up(sequence_type, sequence_instance)',
+        '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])',
         '_inbox_check_batch_size(text, integer)',
         '_inbox_check_consumer(text)',
         '_inbox_check_content(bytea, bytea, jsonb)',
@@ -163,12 +172,15 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_check_duplicate(sequence_type, text, sequenced_message)',
         '_inbox_check_key(text, text, text, text)',
         '_inbox_check_limit(text, bigint, bigint, text)',
+        '_inbox_check_parallel(text, anyarray, integer)',
         '_inbox_check_position(text, bigint)',
         '_inbox_check_retry_policy(integer, interval)',
         '_inbox_check_row_security()',
         '_inbox_check_snapshot(regclass[])',
         '_inbox_check_text(text, text, integer)',
         '_inbox_check_type(text, text)',
+        '_inbox_choose_heads(sequence_type, text, text[], integer, integer, interval)',
+        '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])',
         '_inbox_claim_batch(text, text[])',
         '_inbox_claim_delivery(sequence_type, bigint, text, text[], text)',
         '_inbox_claim_in_turn(bigint, text)',
@@ -178,13 +190,17 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_claim_sorted(text, text[])',
         '_inbox_claim_stored(sequence_type, sequenced_message)',
         '_inbox_claiming_instance(text, text)',
+        '_inbox_classify_batch(text[], text[], text[], boolean[], boolean)',
         '_inbox_clear_leases(bigint)',
         '_inbox_close_instances(bigint[], interval)',
         '_inbox_closed_retention(sequence_type)',
+        '_inbox_completed_by_batch(sequence_type, bigint[])',
         '_inbox_condition_holds(jsonb, jsonb)',
         '_inbox_conditions_are_complete(sequence_type, bigint)',
         '_inbox_conditions_blocker(sequence_type, bigint, text, text)',
+        '_inbox_conditions_completed(sequence_type, bigint[])',
         '_inbox_conditions_have_line(sequence_type)',
+        '_inbox_conditions_plan(sequence_type, bigint[], text[], integer[], boolean)',
         '_inbox_conditions_releasable(sequence_type, bigint, boolean)',
         '_inbox_conditions_wait_for(sequence_type, bigint, text[])',
         '_inbox_confirm_claim(sequence_type, text, text[], text)',
@@ -199,6 +215,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_default_settings()',
         '_inbox_delete_claim(sequence_type, text, text, bigint, boolean)',
         '_inbox_delete_plain_claim(text, text, boolean)',
+        '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])',
         '_inbox_delivery(sequence_type, text, text, text, bytea, text, bigint, bytea, jsonb)',
         '_inbox_describe_duplicate(sequence_type, text, sequenced_message)',
         '_inbox_due_at(text, timestamp with time zone, timestamp with time zone)',
@@ -210,15 +227,16 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, text, integer, interval, boolean)',
         '_inbox_find_message(text, text, boolean)',
         '_inbox_find_packed(text, text[])',
+        '_inbox_find_runs(bigint[], bigint[], integer[])',
         '_inbox_find_sealed(text, text[], integer)',
         '_inbox_first_in_line(sequence_type, bigint)',
         '_inbox_first_of_type(sequence_type, bigint, text)',
         '_inbox_first_position(sequence_type)',
-        '_inbox_first_ready(bigint)',
         '_inbox_forget_claim(sequence_type, text, text)',
         '_inbox_given_position(sequence_type, bigint)',
         '_inbox_guard_commit(boolean)',
         '_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)',
+        '_inbox_hand_out_batch(sequence_type, bigint[], bigint[], integer[])',
         '_inbox_hand_out_first(sequence_instance)',
         '_inbox_hand_out_plain(bigint)',
         '_inbox_has_claims(text, boolean)',
@@ -229,6 +247,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_has_unique_key(regclass)',
         '_inbox_hash(uuid, text, text)',
         '_inbox_insert_claim(sequence_type, text, text, bigint, text)',
+        '_inbox_insert_claims(sequence_type, text[], text[], bigint[], integer[], text[])',
         '_inbox_insert_plain_claim(text, text)',
         '_inbox_insert_plain_claims(text, text[])',
         '_inbox_instance_expiry(sequence_type)',
@@ -252,6 +271,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_keep_streams(integer)',
         '_inbox_key_type(boolean, text, text, text)',
         '_inbox_lacks_claims(inbox_claim_run)',
+        '_inbox_lock_batch(sequence_type, text[], integer[], boolean)',
         '_inbox_lock_context(sequence_type, text)',
         '_inbox_lock_declarations()',
         '_inbox_lock_given_instance(bigint)',
@@ -260,11 +280,13 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_lock_instance_of(bigint)',
         '_inbox_lock_old_instance(text, text, text, text)',
         '_inbox_lock_plain_claim(text, text)',
+        '_inbox_mark_all_processed(sequence_type, text, text[])',
         '_inbox_mark_processed(sequence_type, text, text, boolean)',
-        '_inbox_mark_ready(bigint[], bigint[])',
+        '_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)',
         '_inbox_may_be_complete(bigint, text)',
         '_inbox_message_has_passed(bigint)',
         '_inbox_missing_types(bigint, jsonb, text[])',
+        '_inbox_names_of(text)',
         '_inbox_new_message(text, text, bigint, bytea, bytea, jsonb)',
         '_inbox_next_rotation(inbox_claim_ring)',
         '_inbox_no_payload()',
@@ -272,6 +294,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_notify(bigint[])',
         '_inbox_open_line(sequence_type, sequence_instance)',
         '_inbox_open_message(bigint)',
+        '_inbox_ordinary_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])',
         '_inbox_outlives_ring(sequence_type)',
         '_inbox_overdue_reason(sequence_type)',
         '_inbox_packed_claims(text, text)',
@@ -281,11 +304,13 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
         '_inbox_place_in_line(bigint, sequenced_message)',
         '_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)',
+        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean)',
         '_inbox_portable_bytes(text)',
         '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)',
         '_inbox_position_is_complete(sequence_type, bigint)',
         '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)',
         '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
+        '_inbox_position_plan(sequence_type, bigint[], text[], bigint[], integer[], boolean)',
         '_inbox_position_releasable(sequence_instance)',
         '_inbox_position_start(sequence_type, sequence_instance, bigint)',
         '_inbox_position_waits_for(bigint)',
@@ -307,6 +332,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
         '_inbox_receive_message(sequenced_message, text)',
         '_inbox_releasable(sequence_type, sequence_instance, boolean)',
+        '_inbox_release_after_runs(sequence_type, bigint[])',
         '_inbox_release_successors(sequence_type, sequence_instance, bigint)',
         '_inbox_remember_attempts(text, text, boolean, integer)',
         '_inbox_renew_claims(text, text[])',
@@ -314,12 +340,15 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_replace_setting()',
         '_inbox_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_resolve_failure(text, text, bigint)',
+        '_inbox_rest_of_batch(boolean[], text[], text[])',
         '_inbox_return_packed(text, text, bigint)',
         '_inbox_ring_has(text, text)',
+        '_inbox_ring_has_any(text, text[])',
         '_inbox_ring_name(sequence_type, text)',
         '_inbox_ring_problems()',
         '_inbox_ring_tables()',
         '_inbox_rows_in_runs(inbox_claim_ring)',
+        '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[], jsonb[])',
         '_inbox_screen(sequence_type, text, text, sequenced_message, boolean)',
         '_inbox_sequence_of(text)',
         '_inbox_set_lock_timeout(text)',
@@ -337,6 +366,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_try_hand_out(bigint, bigint)',
         '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_type_of(text)',
+        '_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])',
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
         '_inbox_waits_for(bigint, text[])',
         '_inbox_warn_of_missing_context(text, text)',
@@ -452,7 +482,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
-    ('both', 'nothing', '{inbox_consumers, _inbox_instance_claim}'),
+    ('both', 'nothing', '{inbox_consumers, _inbox_line, _inbox_claim, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
@@ -469,7 +499,7 @@ WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(
 SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
         inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
-        sequence_former_type, _inbox_instance_claim, _inbox_plain_claim}', NULL),
+        sequence_former_type, _inbox_line, _inbox_claim, _inbox_instance_claim, _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', (TABLE packed), NULL),
 
@@ -2223,6 +2253,9 @@ LANGUAGE sql IMMUTABLE RETURN claim_name ^@ chr(1);
 CREATE OR REPLACE FUNCTION @extschema@._inbox_type_of(claim_name text) RETURNS text
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN claim_name ^@ chr(1) THEN substr(claim_name, 2) ELSE claim_name END;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_names_of(type text) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY[type, @extschema@._inbox_stream_name(type)];
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_consumer(consumer text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -2458,13 +2491,19 @@ END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text) RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
-LANGUAGE sql STABLE AS $$
-    SELECT v.kind, p.claimed_from, p.claimed_to
-    FROM (VALUES ('consumer', $1), ('sequence', @extschema@._inbox_stream_name($1))) AS v (kind, name)
-    CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[$2]) AS p
-    WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = $2)
-      AND (v.kind = 'consumer' OR NOT EXISTS (
-          SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = $1 AND c.idempotence_id = $2)) $$;
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY @extschema@._inbox_names_of(type) LOOP
+        kind := CASE name WHEN type THEN 'consumer' ELSE 'sequence' END;
+        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
+            CONTINUE WHEN kind = 'sequence' AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL;
+            CONTINUE WHEN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
+            RETURN NEXT;
+        END LOOP;
+    END LOOP;
+END $$;
 
 -- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its instance
 -- would be a duplicate, although nobody has handled it.
@@ -2500,28 +2539,39 @@ CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
 SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
 COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
 
-CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
-SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
+-- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These views
+-- call no function, so that SELECT on inbox_claims is enough to read it.
+CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
+SELECT 'sequence' AS kind, c.message_type AS name, c.idempotence_id AS id2, c.created_at AS claimed_at,
     NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
-SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+SELECT CASE WHEN c.consumer ^@ chr(1) THEN 'sequence' ELSE 'consumer' END, c.consumer, c.message_id, c.claimed_at, c.attributes,
+    m.sequence_instance_id,     -- a message of a stream is processed unless it is stored
+    coalesce(c.processed_at, CASE WHEN c.consumer ^@ chr(1) AND m.sequence_instance_id IS NULL THEN c.claimed_at END)
 FROM @extschema@._inbox_plain_claim c
-WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
-    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
+CROSS JOIN LATERAL (
+    SELECT (
+        SELECT o.sequence_instance_id FROM @extschema@.sequenced_message o
+        WHERE c.consumer ^@ chr(1) AND o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id
+        ORDER BY o.sequence_instance_id IS NULL LIMIT 1)) AS m (sequence_instance_id)
+WHERE (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (NOT c.consumer ^@ chr(1) OR (
+      SELECT true FROM @extschema@.sequential_inbox_idempotence o
+      WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL);
+COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
+
+-- Through the join, an index finds the claims of a stream by id1.
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT c.kind, c.name AS id1, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@._inbox_claim c WHERE NOT c.name ^@ chr(1)
 UNION ALL
--- A message of a stream is processed unless it is stored.
-SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
-    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
+SELECT c.kind, t.message_type, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
 FROM (
     SELECT d.message_type FROM @extschema@.sequence_message_type d
     UNION SELECT s.name FROM @extschema@.sequence_type s
     UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
-JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
-LEFT JOIN @extschema@.sequenced_message m
-    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
-WHERE NOT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence o WHERE o.message_type = t.message_type AND o.idempotence_id = c.message_id)
-  AND (c.place = 3 OR NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id));
+JOIN @extschema@._inbox_claim c ON c.name = chr(1) || t.message_type;
 COMMENT ON VIEW @extschema@.inbox_claims IS
     'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
 COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
@@ -2549,6 +2599,111 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(ring_name text, keys 
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+END $$;
+
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim that is not packed, and NULL for the others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    prefix     text := @extschema@._inbox_ring_name(declared, '');
+    generation bigint := CASE WHEN prefix IS NOT NULL THEN @extschema@._inbox_enter_ring() END;
+    claimed    boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    i          integer;
+BEGIN
+    FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
+        claimed[i] := false;
+    END LOOP;
+    FOREACH i IN ARRAY ARRAY(
+        SELECT n FROM unnest(ns) AS n
+        WHERE generation IS NOT NULL AND (
+                SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = prefix || types[n] AND c.message_id = keys[n] LIMIT 1)
+           OR declared.name IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = types[n] AND c.idempotence_id = keys[n]))
+    LOOP
+        claimed[i] := true;
+    END LOOP;
+    RETURN claimed;
+END $$;
+
+-- Whether the ring has a committed claim of one of these messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has_any(ring_name text, keys text[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_enter_ring();
+    IF @extschema@._inbox_has_claims(ring_name, false) THEN
+        PERFORM FROM unnest(keys) AS k (id)
+        WHERE (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = k.id LIMIT 1);
+        IF FOUND THEN
+            RETURN true;
+        END IF;
+    END IF;
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_find_packed(ring_name, keys));
+END $$;
+
+-- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+    ids  text[];
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
+        PERFORM FROM unnest(ids) AS k (id)
+        WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
+            (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+            (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
+        IF FOUND OR @extschema@._inbox_ring_has_any(name, ids) THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RETURN false;
+END $$;
+
+-- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those whose state is
+-- PROCESSED are marked so. If one is a duplicate after all, this returns false, and the caller must roll back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    in_ring  boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    part     record;
+    inserted bigint;
+BEGIN
+    FOR part IN
+        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n] ORDER BY keys[n] COLLATE "C") AS ids
+        FROM unnest(ns) AS n WHERE @extschema@._inbox_ring_name(declared, '') IS NOT NULL GROUP BY types[n] ORDER BY 1
+    LOOP
+        IF in_ring AND cardinality(@extschema@._inbox_insert_plain_claims(part.ring_name, part.ids)) < cardinality(part.ids)
+            OR NOT in_ring AND @extschema@._inbox_ring_has_any(part.ring_name, part.ids)
+        THEN
+            RETURN false;
+        END IF;
+    END LOOP;
+    IF in_ring AND @extschema@._inbox_outlives_ring(declared) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    WITH claim AS (
+        INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
+        SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
+        FROM unnest(ns, states) AS p (n, state)
+        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C"
+        ON CONFLICT DO NOTHING RETURNING true)
+    SELECT count(*) INTO inserted FROM claim;
+    RETURN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') AND inserted = cardinality(ns);
+END $$;
+
+-- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = ANY (keys);
+    END IF;
+    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
@@ -2822,6 +2977,11 @@ DECLARE
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry WHERE i.id = ANY (instances);
 END $$;
+
+-- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id.
 
 -- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot hide it.
@@ -2978,15 +3138,15 @@ BEGIN
     END IF;
 END $$;
 
--- Marks messages of these locked instances as READY. Returns whether there are any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[]) RETURNS boolean
+-- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since" earlier keeps that time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now timestamptz := clock_timestamp();
-    due timestamptz := now - @extschema@._inbox_backdating();
+    since timestamptz := least(clock_timestamp(), due_since);
+    due   timestamptz := since - @extschema@._inbox_backdating();
 BEGIN
     UPDATE @extschema@.sequenced_message m
-    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = now
+    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since
     WHERE m.id = ANY (messages);
     IF NOT FOUND THEN
         RETURN false;
@@ -2995,13 +3155,31 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns the READY message of an instance that is handed out next. Postgres inlines this function.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_ready(instance bigint) RETURNS SETOF bigint
-LANGUAGE sql STABLE AS $$
-    SELECT m.id FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance AND m.state = 'READY'
-    ORDER BY m.position, m.created_at
-    LIMIT 1 $$;
+-- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY
+-- with LIMIT does so even in a plan that was made while the table was empty.
+CREATE OR REPLACE VIEW @extschema@._inbox_line AS
+SELECT i.id, i.state, i.next_position, i.processed_ahead,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
+    -- States sort as FAILED, INCOMING, READY, SKIPPED, WAITING.
+    ARRAY(SELECT m.state::text FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state < 'WAITING' AND (m.position < i.next_position AND m.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
+     ORDER BY m.state DESC LIMIT 2) = '{READY}' AS has_one_head,     -- besides WAITING messages, only one READY one counts
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position LIMIT 1) AS first_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_ready,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_failed,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_skipped
+FROM @extschema@.sequence_instance i;
+COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
 -- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is taken first,
 -- and then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in the meantime.
@@ -3188,6 +3366,53 @@ BEGIN
             ARRAY['message ' || @extschema@._inbox_first_of_type(declared, instance, rule.message_type)]);
     END LOOP;
     RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause) WHERE c.cause IS NOT NULL);
+END $$;
+
+-- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also those that have none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT ARRAY(
+                SELECT (
+                    SELECT CASE
+                        WHEN count(p.has_passed) = count(*) THEN CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END
+                        WHEN count(p.has_passed) = 0 AND NOT will_process THEN 'WAITING'
+                    END
+                    FROM (
+                        SELECT coalesce(
+                            (SELECT true FROM unnest(c.ns) AS e (n) WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
+                            (SELECT true FROM @extschema@._inbox_instance_claim k
+                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type AND k.processed_at IS NOT NULL LIMIT 1))
+                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t WHERE t.message_type = types[u.n])) AS o (type)
+                        OFFSET 0) AS p (has_passed))
+                FROM unnest(c.ns) AS u (n)) AS states
+            FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND CASE
+                WHEN l.state <> 'OPEN' THEN false
+                WHEN will_process THEN l.is_empty
+                ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
+            END
+            LIMIT 1) AS plan
+        WHERE array_position(plan.states, NULL) IS NULL;
+END $$;
+
+-- Of these instances, which store nothing, returns the complete ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
+        WHERE NOT EXISTS (
+            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r     -- the last ones are usually missing
+            WHERE (
+                SELECT true FROM @extschema@._inbox_instance_claim k
+                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r] AND k.processed_at IS NOT NULL
+                LIMIT 1) IS NULL));
 END $$;
 -- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
@@ -3376,6 +3601,29 @@ BEGIN
     WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
     RETURN least(stored, lower(@extschema@._inbox_decode_ranges(instance.processed_ahead)));
 END $$;
+
+-- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT u.n, CASE WHEN line.is_next AND will_process THEN 'PROCESSED' WHEN line.is_next AND u.n = c.ns[1] THEN 'READY' ELSE 'WAITING' END,
+            positions[u.n]
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}' AND CASE
+                WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
+                ELSE NOT l.has_incoming AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                    AND (positions[c.ns[1]] > l.next_position OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
+            END AS fits
+            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+        CROSS JOIN unnest(c.ns) AS u (n)
+        WHERE line.fits AND (
+            SELECT bool_and(positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
+            FROM generate_subscripts(c.ns, 1) AS r);
+END $$;
 -- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
 --
 -- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an open instance, so
@@ -3387,10 +3635,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN least(
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)),
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL) ORDER BY 1 LIMIT 1),
+        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY' ORDER BY 1 LIMIT 1),
+        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
 END $$;
 
 -- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
@@ -3400,10 +3648,7 @@ BEGIN
     IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
         RETURN known.position;
     END IF;
-    RETURN 1 + greatest(0,
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+    RETURN (SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l WHERE l.id = instance);
 END $$;
 
 -- Locks the line of a context, if there is one, and claims a message.
@@ -3492,6 +3737,31 @@ BEGIN
             DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
             HINT = format('If it has a context, pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(declared.name));
     END IF;
+END $$;
+
+-- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT u.n, 'PROCESSED', NULL::bigint FROM unnest(ns) AS u (n) WHERE will_process AND instances[u.n] IS NULL;
+    IF array_remove(instances, NULL) = '{}' THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT c.ns[r.rank], CASE line.last + r.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END, line.last + r.rank
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT CASE
+                WHEN l.is_empty THEN CASE WHEN NOT will_process THEN 0 END
+                WHEN l.state = 'OPEN' AND NOT l.has_incoming
+                    AND (declared.on_failure = 'block' OR coalesce(l.last_waiting, l.last_ready) IS NOT NULL)
+                THEN greatest(l.last_waiting, l.last_ready, l.last_failed)
+            END AS last
+            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+        CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
+        WHERE line.last IS NOT NULL;
 END $$;
 -- The questions that each ordering answers in its own file. Code above this file never asks which ordering a sequence has.
 
@@ -3752,6 +4022,33 @@ BEGIN
         retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
     WHERE i.id = instance;
 END $$;
+
+-- Whether a message that need not wait has an instance, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN (declared).ordering <> 'arrival';
+
+-- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or READY and WAITING if the
+-- caller "may_store" them. An ordering is free to plan none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
+    will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
+    FROM (
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process) WHERE declared.ordering = 'arrival'
+        UNION ALL
+        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process) WHERE declared.ordering = 'conditions'
+        UNION ALL
+        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process) WHERE declared.ordering = 'position'
+        UNION ALL
+        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL WHERE declared.name IS NULL) AS p
+    WHERE may_store OR p.state = 'PROCESSED';
+END $$;
+
+-- Which instances such a plan has completed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+LANGUAGE sql RETURN CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END;
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
 -- Releases what waited for a message that has left this instance. The library calls this, too.
@@ -3849,7 +4146,7 @@ BEGIN
         WHERE m.id = message.id;
         PERFORM @extschema@._inbox_reopen(declared, instance);
     ELSE
-        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], message.next_attempt_at);
     END IF;
     RETURN 'requeued';
 END $$;
@@ -3989,6 +4286,186 @@ BEGIN
     instance := @extschema@._inbox_settle(declared, instance);
     SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored AND m.sequence_instance_id IS NOT DISTINCT FROM instance.id;
 END $$;
+-- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the others to the
+-- code for single messages, and has the same result as that would have.
+--
+-- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup is a scalar
+-- subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
+
+-- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the messages "ns"
+-- need. Returns the instance of each message, or NULL. Unless the caller "will_process" messages, it does not wait for a running handler.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[], will_process boolean) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    needs_all boolean := NOT will_process OR @extschema@._inbox_always_has_instance(declared);
+    expiry    timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first     bigint := @extschema@._inbox_first_position(declared);
+    missing   text[];
+    locked    record;
+BEGIN
+    IF needs_all THEN
+        missing := ARRAY(
+            SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n
+            WHERE (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]) IS NULL
+            ORDER BY 1);
+    END IF;
+    IF missing <> '{}' THEN
+        INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
+        SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+        ON CONFLICT DO NOTHING;
+    END IF;
+    SELECT array_agg(CASE
+        WHEN will_process THEN (
+            SELECT i.id FROM @extschema@.sequence_instance i
+            WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE)
+        ELSE (
+            SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = c.context FOR NO KEY UPDATE SKIP LOCKED)
+        END) AS instances, array_agg(c.n) AS ns
+    INTO locked
+    FROM (SELECT u.* FROM unnest(contexts) WITH ORDINALITY AS u (context, n) ORDER BY u.context COLLATE "C") AS c;
+    RETURN ARRAY(SELECT u.instance FROM unnest(locked.instances, locked.ns) AS u (instance, n) ORDER BY u.n);
+END $$;
+
+-- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each message that
+-- was processed in it. Those that are not complete are open afterwards.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry timestamptz := @extschema@._inbox_instance_expiry(declared);
+BEGIN
+    IF complete <> '{}' THEN
+        PERFORM @extschema@._inbox_close_instances(complete, @extschema@._inbox_closed_retention(declared));
+        touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
+    END IF;
+    UPDATE @extschema@.sequence_instance i SET
+        next_position = CASE WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id)) END,
+        state = 'OPEN', closed_at = NULL, closed_by_operator = false,
+        retain_until = CASE i.state WHEN 'OPEN' THEN i.retain_until ELSE expiry END
+    WHERE i.id = ANY (touched);
+END $$;
+
+-- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the caller looked, or
+-- has started a line for it, or if it may be known under one of the claim names "aliases".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[], ns integer[], states text[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_insert_claims(declared, types, keys, instances, ns, states) OR @extschema@._inbox_any_is_known_as(aliases, keys, ns) THEN
+        RAISE SQLSTATE 'IB001';
+    ELSIF EXISTS (
+        SELECT FROM unnest(ns) AS n
+        WHERE (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+           OR instances[n] IS NULL AND contexts[n] IS NOT NULL
+              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
+    THEN
+        RAISE SQLSTATE 'IB001';
+    END IF;
+    RETURN true;
+EXCEPTION
+    WHEN SQLSTATE 'IB001' THEN
+        RETURN false;
+END $$;
+
+-- Returns the messages that form a run: the first in line of a stream's context, and the waiting ones at the next positions.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(instances bigint[], records bigint[], ns integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT unnest(r.ns)
+        FROM (
+            SELECT b.instance, array_agg(b.n) AS ns, min(m.position) AS first
+            FROM (SELECT n, instances[n] AS instance, row_number() OVER (PARTITION BY instances[n] ORDER BY n) AS rank FROM unnest(ns) AS n) AS b
+            LEFT JOIN LATERAL (
+                SELECT o.sequence_instance_id, o.state, o.position FROM @extschema@.sequenced_message o WHERE o.id = records[b.n] LIMIT 1) AS m ON true
+            GROUP BY b.instance
+            HAVING min(m.position - b.rank) = max(m.position - b.rank) AND bool_and((
+                m.sequence_instance_id = b.instance AND m.position > 0
+                AND m.state = CASE b.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END) IS TRUE)) AS r
+        WHERE (
+            SELECT l.state = 'OPEN' AND l.processed_ahead = '{}' AND coalesce(l.next_position, r.first) = r.first AND l.has_one_head
+                AND coalesce(l.first_waiting > r.first, true)
+            FROM @extschema@._inbox_line l WHERE l.id = r.instance));
+END $$;
+
+-- Marks the next message as READY in each instance that a run was taken from. "passed" is as in _inbox_update_instances().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_after_runs(declared @extschema@.sequence_type, passed bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    positioned boolean := @extschema@._inbox_has_positions(declared);
+    next       record;
+BEGIN
+    SELECT array_agg(r.instance) FILTER (WHERE w.is_next) AS instances, array_agg(w.id) FILTER (WHERE w.is_next) AS messages,
+        array_agg(r.instance) FILTER (WHERE w.id IS NULL AND NOT positioned) AS complete
+    INTO next
+    FROM (SELECT p.instance, count(*) AS length FROM unnest(passed) AS p (instance) GROUP BY p.instance) AS r
+    LEFT JOIN LATERAL (
+        SELECT m.id, NOT positioned OR m.position = (SELECT i.next_position + r.length FROM @extschema@.sequence_instance i WHERE i.id = r.instance) AS is_next
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = r.instance AND m.state = 'WAITING'
+        ORDER BY m.position LIMIT 1) AS w ON true;
+    PERFORM @extschema@._inbox_mark_ready(next.instances, next.messages), @extschema@._inbox_update_instances(declared, passed, passed, next.complete);
+END $$;
+
+-- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], records bigint[], ns integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    kind  text := CASE WHEN declared.name IS NULL THEN 'consumer' ELSE 'sequence' END;
+    ids   bigint[];
+    taken record;
+BEGIN
+    IF declared.name IS NULL THEN
+        ns := ARRAY(
+            SELECT s.n FROM (SELECT n FROM unnest(ns) AS n ORDER BY records[n] OFFSET 0) AS s
+            WHERE (SELECT m.state = 'READY' AND m.sequence_instance_id IS NULL FROM @extschema@.sequenced_message m WHERE m.id = records[s.n] FOR UPDATE));
+    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
+        ns := @extschema@._inbox_find_runs(instances, records, ns);
+    ELSE
+        RETURN '{}';
+    END IF;
+    ids := ARRAY(SELECT records[n] FROM unnest(ns) AS n);
+    FOR taken IN
+        WITH deleted AS (DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (ids) RETURNING m.message_type, m.idempotence_id, m.attempts)
+        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, count(*) FILTER (WHERE d.attempts > 0) AS retries
+        FROM deleted d GROUP BY d.message_type
+    LOOP
+        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys),
+            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+    END LOOP;
+    IF FOUND AND declared.name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_release_after_runs(declared, ARRAY(SELECT instances[n] FROM unnest(ns) AS n));
+    END IF;
+    RETURN ns;
+END $$;
+
+-- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
+    declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], labels text[],
+    payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[], states text[], places bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now  timestamptz := clock_timestamp();
+    due  timestamptz := now - @extschema@._inbox_backdating();
+    used record;
+BEGIN
+    IF 'PROCESSED' <> ANY (states) THEN
+        INSERT INTO @extschema@.sequenced_message
+            (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
+             payload, message_key, headers, label, is_tombstone)
+        SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state, CASE p.state WHEN 'READY' THEN due END, now,
+            payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
+        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED' ORDER BY u.n) AS p;
+    END IF;
+    SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
+        coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
+    INTO used
+    FROM unnest(ns, states) AS p (n, state) WHERE instances[p.n] IS NOT NULL;
+    IF used.touched IS NOT NULL THEN
+        PERFORM @extschema@._inbox_update_instances(declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed)), @extschema@._inbox_notify(used.ready);
+    END IF;
+END $$;
 -- Housekeeping of instances and stored messages.
 
 -- Deletes the expired dead letters of plain consumers. Returns their number.
@@ -4030,7 +4507,7 @@ BEGIN
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
-    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state = 'FAILED';
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state <> 'SKIPPED';
     UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
     RETURN cardinality(old);
 END $$;
@@ -4197,20 +4674,19 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
     declared @extschema@.sequence_type;
+    sequence text;
     old      bigint;
 BEGIN
     IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     END IF;
-    -- The type decides where the claim lives. It need not be declared.
-    SELECT s.* INTO declared
-    FROM @extschema@.sequence_instance i
-    JOIN @extschema@.sequence_type s
-        ON s.name = coalesce((SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = message_type), i.name)
-    WHERE i.id = sequence_instance_id;
+    SELECT i.name INTO sequence FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
     IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
-    ELSIF @extschema@._inbox_has_line(declared) THEN
+    END IF;
+    PERFORM @extschema@._inbox_lock_declarations();
+    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));     -- the type decides where the claim lives
+    IF @extschema@._inbox_has_line(declared) THEN
         PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, NULL, NULL);
     END IF;
     IF NOT @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
@@ -4380,7 +4856,7 @@ DECLARE
     first    bigint;
 BEGIN
     instance := @extschema@._inbox_catch_up(declared, instance);
-    SELECT f.id INTO first FROM @extschema@._inbox_first_ready(instance.id) AS f (id);
+    SELECT l.head INTO first FROM @extschema@._inbox_line l WHERE l.id = instance.id;
     RETURN @extschema@._inbox_hand_out(declared, instance, first, true);
 END $$;
 
@@ -4415,11 +4891,11 @@ BEGIN
     END IF;
     RETURN ARRAY(
         WITH RECURSIVE type (name) AS (
-            SELECT min(m.message_type) FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
+            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL ORDER BY 1, m.next_attempt_at LIMIT 1)
             UNION ALL
             SELECT (
-                SELECT min(m.message_type) FROM @extschema@.sequenced_message m
-                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name)
+                SELECT m.message_type FROM @extschema@.sequenced_message m
+                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
             FROM type t WHERE t.name IS NOT NULL)
         SELECT t.name FROM type t);
 END $$;
@@ -4465,7 +4941,9 @@ BEGIN
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, (SELECT min(m.next_attempt_at) FROM @extschema@.sequenced_message m WHERE m.message_type = name) AS due
+            SELECT name, (
+                SELECT m.next_attempt_at FROM @extschema@.sequenced_message m
+                WHERE m.message_type = name AND m.next_attempt_at IS NOT NULL ORDER BY 1 LIMIT 1) AS due
             FROM unnest(types) AS name
             ORDER BY due) AS t
         CROSS JOIN LATERAL (
@@ -4870,6 +5348,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
 LANGUAGE plpgsql AS $$
 DECLARE
     opened record := @extschema@._inbox_open_message(stored);
+    head   bigint;
 BEGIN
     declared := opened.declared;
     instance := opened.instance;
@@ -4881,8 +5360,12 @@ BEGIN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
         instance := @extschema@._inbox_catch_up(declared, instance);
-        is_claimed := stored IN (SELECT f.id FROM @extschema@._inbox_first_ready(instance.id) AS f (id));
-        IF message.leased_alone AND NOT is_claimed THEN     -- its handler will not run, so the expiry of this lease says nothing about it
+        SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
+        is_claimed := head IS NOT DISTINCT FROM stored;
+        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
+        IF NOT is_claimed AND message.leased_until IS NOT NULL
+            AND (message.leased_alone OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
+        THEN
             PERFORM @extschema@._inbox_clear_leases(instance.id);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
@@ -4900,7 +5383,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(is_plain boolean, type text, decision text, messages bigint DEFAULT 1) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, type,
+    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
 END $$;
 
@@ -5086,6 +5569,10 @@ BEGIN
     ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'fail') = 'process' THEN
         RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, error, max_attempts, backoff, is_conflict);
     END IF;
+    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
+    IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL AND screened.stored IS NULL THEN
+        PERFORM @extschema@._inbox_raise_processed_here(id);
+    END IF;
     RETURN 'ignored';
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
@@ -5131,6 +5618,236 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_attempt IS
     'inbox_fail() with the attempt budget and backoff of inbox_record_failure(); the result is retry, dead_letter or ignored';
+-- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
+
+-- Checks that an array has one element for each id, unless it is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF cardinality(given) <> size OR array_ndims(given) > 1 OR array_lower(given, 1) <> 1 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must have one element for each id', argument),
+            format('There are %s ids, and its dimensions are %s.', size, coalesce(array_dims(given), 'empty')),
+            'Pass one-dimensional arrays of the same length.');
+    END IF;
+    RETURN true;
+END $$;
+
+-- Returns the size of a batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
+    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[], headers jsonb[])
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    size integer := cardinality(ids);
+BEGIN
+    PERFORM @extschema@._inbox_check_text('ids', size::text, 20), @extschema@._inbox_check_batch_size('ids', size),
+        @extschema@._inbox_check_parallel('ids', ids, size), @extschema@._inbox_check_parallel('contexts', contexts, size), @extschema@._inbox_check_parallel('types', types, size),
+        @extschema@._inbox_check_parallel('positions', positions, size), @extschema@._inbox_check_parallel('payloads', payloads, size),
+        @extschema@._inbox_check_parallel('message_keys', message_keys, size), @extschema@._inbox_check_parallel('headers', headers, size);
+    RETURN size;
+END $$;
+
+-- Returns the messages that a set-based step could take: valid and small ones whose key occurs once.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
+    payloads bytea[], message_keys bytea[], headers jsonb[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    positioned  boolean := @extschema@._inbox_has_positions(declared);
+    known_types text[] := ARRAY(
+        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type) WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
+BEGIN
+    RETURN ARRAY(
+        SELECT u.n
+        FROM (
+            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
+            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END HAVING count(*) = 1 OFFSET 0) AS u (n)
+        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n]) AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)) <= 1048576
+          AND CASE
+              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+                  AND (NOT positioned OR positions[u.n] BETWEEN 1 AND 9223372036854775806)
+          END);
+END $$;
+
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. "claimed" is NULL for a
+-- message that is not ordinary. Without a context, each message stands alone.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
+    types text[], keys text[], contexts text[], claimed boolean[], takes_duplicates boolean,
+    OUT records bigint[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    records := ARRAY(
+        SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        FROM generate_subscripts(keys, 1) AS n);
+    IF false = ALL (claimed) AND array_remove(records, NULL) = '{}' THEN
+        fresh := ARRAY(SELECT generate_subscripts(keys, 1));
+        RETURN;
+    END IF;
+    SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
+        array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
+    INTO stored, fresh, duplicates
+    FROM (
+        SELECT n, bool_and(claimed[n] IS NOT NULL AND records[n] IS NOT NULL) OVER w AS all_stored,
+            bool_and(claimed[n] IS NOT NULL AND records[n] IS NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
+        FROM generate_subscripts(keys, 1) AS n
+        WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
+END $$;
+
+-- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
+    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
+    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[], OUT instances bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    claimed  boolean[] := @extschema@._inbox_are_claimed(declared, types, keys, ordinary);
+    kinds    record;
+    plan     record;
+    i        integer;
+BEGIN
+    results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
+    IF declared.name IS NOT NULL THEN
+        instances := @extschema@._inbox_lock_batch(declared, contexts, array_positions(claimed, false), intent <> 'put');
+    END IF;
+    IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
+        RETURN;
+    END IF;
+
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    kinds := @extschema@._inbox_classify_batch(types, keys, contexts, claimed, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
+    IF kinds.fresh IS NOT NULL THEN
+        plan := @extschema@._inbox_plan_batch(declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+        IF plan.ns IS NOT NULL AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states) THEN
+            PERFORM @extschema@._inbox_accept_batch(declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states, plan.places);
+            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
+            FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
+            FOREACH i IN ARRAY plan.ns LOOP
+                results[i] := true;
+            END LOOP;
+            FOREACH i IN ARRAY CASE intent WHEN 'take' THEN array_positions(plan.states, 'WAITING') ELSE '{}' END LOOP
+                results[plan.ns[i]] := false;
+            END LOOP;
+        END IF;
+    END IF;
+    IF kinds.duplicates IS NOT NULL THEN
+        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*)) FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
+        FOREACH i IN ARRAY kinds.duplicates LOOP
+            results[i] := false;
+        END LOOP;
+    END IF;
+    IF kinds.stored IS NOT NULL AND intent = 'take' THEN
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, kinds.records, kinds.stored) LOOP
+            results[i] := true;
+        END LOOP;
+    END IF;
+END $$;
+
+-- Returns the messages that are left, in the order in which all batches lock them. If an id occurs in two contexts, the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], keys text[], contexts text[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rest integer[] := array_positions(results, NULL);
+BEGIN
+    IF cardinality(rest) < 2 THEN
+        RETURN rest;
+    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1) THEN
+        RETURN rest;
+    END IF;
+    RETURN ARRAY(
+        SELECT n FROM unnest(rest) AS n ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
+    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    message_keys bytea[], headers jsonb[], payload_texts text[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    size       integer := @extschema@._inbox_check_batch(ids, contexts, labels, positions, payloads, message_keys, headers);
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n]) FROM generate_series(1, size) AS n);
+    aliases    text[];
+    results    boolean[];
+    message    @extschema@.sequenced_message;
+    i          integer;
+BEGIN
+    IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
+        payloads := ARRAY(SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
+    ELSIF payloads IS NULL THEN
+        PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
+    END IF;
+    -- Any context will do, if the consumer has contexts.
+    aliases := ARRAY(
+        SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
+        FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
+    results := (@extschema@._inbox_run_batch(declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, ids, contexts) LOOP
+        message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
+        results[i] := CASE intent
+            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message) ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message)
+        END;
+    END LOOP;
+    RETURN results;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    results boolean[] := @extschema@._inbox_deliver_batch('take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+BEGIN
+    PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
+    RETURN results;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_take_batch IS 'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+BEGIN
+    RETURN @extschema@._inbox_deliver_batch('put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put_batch IS 'does inbox_put() for many messages; returns one value for each id, in the same order';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
+    message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
+    message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
+RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    size      integer := @extschema@._inbox_check_batch(idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
+    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances bigint[];
+    sequences text[];
+    rest      integer[];
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type) FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
+    IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        SELECT b.results, b.instances INTO results, instances
+        FROM @extschema@._inbox_run_batch(
+            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
+    END IF;
+    rest := @extschema@._inbox_rest_of_batch(results, idempotence_ids, context_ids);
+    RETURN QUERY
+        SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
+        FROM (
+            SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
+                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n], positions[n]) AS r
+            UNION ALL
+            SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
+        ORDER BY a.n;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS 'does inbox_receive() for many messages; returns one row for each id, in the same order';
 -- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone decides who runs a
 -- message. The "head" of a context is its first READY message, and a context is leased as long as its head is.
 
@@ -5204,7 +5921,7 @@ BEGIN
             PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
         candidates := ARRAY(
-            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT f.id FROM @extschema@._inbox_first_ready(d.instance) AS f (id)) END
+            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance) END
             FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
             WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
         now := clock_timestamp();
@@ -5221,15 +5938,32 @@ BEGIN
     RETURN heads;
 END $$;
 
--- Counts an attempt against a locked message that was delivered alone, and whose lease has expired nevertheless.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_blame(declared @extschema@.sequence_type, message @extschema@.sequenced_message, max_attempts integer, backoff interval)
-RETURNS void
+-- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
+-- delivered alone. If that lease expires too, it has failed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_attempts integer, backoff interval,
+    OUT heads bigint[], OUT suspect bigint)
 LANGUAGE plpgsql AS $$
+DECLARE
+    expired @extschema@.sequenced_message;
 BEGIN
-    PERFORM @extschema@._inbox_fail_claimed(
-        CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(message.sequence_instance_id),
-        @extschema@._inbox_without_content(message), 'the lease expired: the consumer crashed while it handled the message, or never took it',
-        max_attempts, backoff, false);
+    LOOP
+        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most);
+        FOR expired IN
+            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (heads) AND m.leased_until IS NOT NULL ORDER BY array_position(heads, m.id)
+        LOOP
+            IF expired.leased_alone THEN
+                PERFORM @extschema@._inbox_fail_claimed(
+                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(expired.sequence_instance_id),
+                    @extschema@._inbox_without_content(expired), 'the lease expired: the consumer crashed while it handled the message, or never took it',
+                    max_attempts, backoff, false);
+                heads := array_remove(heads, expired.id);
+            ELSE
+                suspect := coalesce(suspect, expired.id);
+            END IF;
+        END LOOP;
+        EXIT WHEN NOT FOUND OR heads <> '{}';     -- an empty result must mean that nothing is due
+    END LOOP;
 END $$;
 
 -- Returns each head, followed by up to this many messages that can run after it: the other READY ones of its context, or else the waiting
@@ -5252,9 +5986,7 @@ BEGIN
         FROM unnest(heads) AS h (id)
         CROSS JOIN LATERAL (
             SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-                SELECT coalesce(i.next_position = o.position, NOT EXISTS (
-                    SELECT FROM @extschema@.sequenced_message f WHERE f.sequence_instance_id = i.id AND f.state = 'FAILED'))
-                FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS is_in_turn
+                SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l WHERE l.id = o.sequence_instance_id) AS is_in_turn
             FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m);
 END $$;
 
@@ -5281,7 +6013,6 @@ DECLARE
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     chosen     bigint[];
-    expired    @extschema@.sequenced_message;
     suspect    bigint;
     successors integer;
     until      timestamptz;
@@ -5289,20 +6020,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
         @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
         @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    chosen := @extschema@._inbox_lock_heads(declared, consumer, contexts, max_messages);
-
-    -- Any message of a batch may have crashed its consumer. Only if that happens again when it is delivered alone, it is to blame.
-    FOR expired IN
-        SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (chosen) AND num_nonnulls(m.leased_until) = 1     -- not through its index
-        ORDER BY array_position(chosen, m.id)
-    LOOP
-        IF expired.leased_alone THEN
-            PERFORM @extschema@._inbox_blame(declared, expired, max_attempts, backoff);
-            chosen := array_remove(chosen, expired.id);
-        ELSE
-            suspect := coalesce(suspect, expired.id);
-        END IF;
-    END LOOP;
+    SELECT h.heads, h.suspect INTO chosen, suspect FROM @extschema@._inbox_choose_heads(declared, consumer, contexts, max_messages, max_attempts, backoff) AS h;
     successors := least(max_messages / greatest(cardinality(chosen), 1), max_per_context) - 1;
     IF suspect IS NOT NULL THEN
         chosen := ARRAY[suspect];
@@ -5753,7 +6471,11 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    had_no_types boolean := CASE WHEN known.name IS NULL THEN @extschema@._inbox_has_claims(sequence, false) ELSE @extschema@._inbox_is_untyped(known) END;
+    had_no_types boolean := CASE
+        WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
+        WHEN @extschema@._inbox_has_claims(sequence, false) THEN true
+        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
+    END;
     used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
     type         text;
 BEGIN
@@ -6337,7 +7059,7 @@ CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
 SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
     coalesce(i.name, m.message_type) AS name, m.message_type, m.idempotence_id, m.sequence_instance_id, i.context_id,
     m.position, CASE m.state WHEN 'INCOMING' THEN 'WAITING' ELSE m.state::text END AS state, m.attempts, m.last_error,
-    @extschema@._inbox_due_at(m.state, m.next_attempt_at, m.state_changed_at) AS next_attempt_at,
+    CASE WHEN m.state IN ('READY', 'INCOMING') THEN m.state_changed_at ELSE m.next_attempt_at END AS next_attempt_at,
     CASE
         WHEN m.state = 'INCOMING' THEN 'waiting'
         WHEN m.state <> 'FAILED' THEN lower(m.state)
@@ -6444,7 +7166,7 @@ BEGIN
             m.attempts, m.last_error
         FROM (
             SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-            FROM @extschema@.inbox_claims c WHERE c.id1 = inbox_lookup.id1 AND c.id2 = inbox_lookup.id2
+            FROM @extschema@._inbox_claim c WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
             UNION ALL
             SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
                 CASE p.kind WHEN 'sequence' THEN p.claimed_to END
@@ -6479,8 +7201,8 @@ BEGIN
         LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
         LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
         LEFT JOIN LATERAL (
-            SELECT * FROM @extschema@.inbox_claims c
-            WHERE c.id1 = m.message_type AND c.id2 = m.idempotence_id
+            SELECT * FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(m.message_type)) AND c.id2 = m.idempotence_id
               AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
             OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
         CROSS JOIN LATERAL (VALUES

@@ -18,8 +18,8 @@ BEGIN
         LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
         LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
         LEFT JOIN LATERAL (
-            SELECT * FROM @extschema@.inbox_claims c
-            WHERE c.id1 = m.message_type AND c.id2 = m.idempotence_id
+            SELECT * FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(m.message_type)) AND c.id2 = m.idempotence_id
               AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
             OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
         CROSS JOIN LATERAL (VALUES

@@ -47,20 +47,19 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
     declared @extschema@.sequence_type;
+    sequence text;
     old      bigint;
 BEGIN
     IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     END IF;
-    -- The type decides where the claim lives. It need not be declared.
-    SELECT s.* INTO declared
-    FROM @extschema@.sequence_instance i
-    JOIN @extschema@.sequence_type s
-        ON s.name = coalesce((SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = message_type), i.name)
-    WHERE i.id = sequence_instance_id;
+    SELECT i.name INTO sequence FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
     IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
-    ELSIF @extschema@._inbox_has_line(declared) THEN
+    END IF;
+    PERFORM @extschema@._inbox_lock_declarations();
+    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));     -- the type decides where the claim lives
+    IF @extschema@._inbox_has_line(declared) THEN
         PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, NULL, NULL);
     END IF;
     IF NOT @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN

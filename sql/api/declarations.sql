@@ -110,7 +110,11 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    had_no_types boolean := CASE WHEN known.name IS NULL THEN @extschema@._inbox_has_claims(sequence, false) ELSE @extschema@._inbox_is_untyped(known) END;
+    had_no_types boolean := CASE
+        WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
+        WHEN @extschema@._inbox_has_claims(sequence, false) THEN true
+        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
+    END;
     used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
     type         text;
 BEGIN

@@ -232,6 +232,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
 LANGUAGE plpgsql AS $$
 DECLARE
     opened record := @extschema@._inbox_open_message(stored);
+    head   bigint;
 BEGIN
     declared := opened.declared;
     instance := opened.instance;
@@ -243,8 +244,12 @@ BEGIN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
         instance := @extschema@._inbox_catch_up(declared, instance);
-        is_claimed := stored IN (SELECT f.id FROM @extschema@._inbox_first_ready(instance.id) AS f (id));
-        IF message.leased_alone AND NOT is_claimed THEN     -- its handler will not run, so the expiry of this lease says nothing about it
+        SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
+        is_claimed := head IS NOT DISTINCT FROM stored;
+        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
+        IF NOT is_claimed AND message.leased_until IS NOT NULL
+            AND (message.leased_alone OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
+        THEN
             PERFORM @extschema@._inbox_clear_leases(instance.id);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN

@@ -8,7 +8,7 @@ DECLARE
     first    bigint;
 BEGIN
     instance := @extschema@._inbox_catch_up(declared, instance);
-    SELECT f.id INTO first FROM @extschema@._inbox_first_ready(instance.id) AS f (id);
+    SELECT l.head INTO first FROM @extschema@._inbox_line l WHERE l.id = instance.id;
     RETURN @extschema@._inbox_hand_out(declared, instance, first, true);
 END $$;
 
@@ -43,11 +43,11 @@ BEGIN
     END IF;
     RETURN ARRAY(
         WITH RECURSIVE type (name) AS (
-            SELECT min(m.message_type) FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
+            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL ORDER BY 1, m.next_attempt_at LIMIT 1)
             UNION ALL
             SELECT (
-                SELECT min(m.message_type) FROM @extschema@.sequenced_message m
-                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name)
+                SELECT m.message_type FROM @extschema@.sequenced_message m
+                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
             FROM type t WHERE t.name IS NOT NULL)
         SELECT t.name FROM type t);
 END $$;
@@ -93,7 +93,9 @@ BEGIN
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, (SELECT min(m.next_attempt_at) FROM @extschema@.sequenced_message m WHERE m.message_type = name) AS due
+            SELECT name, (
+                SELECT m.next_attempt_at FROM @extschema@.sequenced_message m
+                WHERE m.message_type = name AND m.next_attempt_at IS NOT NULL ORDER BY 1 LIMIT 1) AS due
             FROM unnest(types) AS name
             ORDER BY due) AS t
         CROSS JOIN LATERAL (

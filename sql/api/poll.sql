@@ -71,7 +71,7 @@ BEGIN
             PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
         candidates := ARRAY(
-            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT f.id FROM @extschema@._inbox_first_ready(d.instance) AS f (id)) END
+            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance) END
             FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
             WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
         now := clock_timestamp();
@@ -88,15 +88,32 @@ BEGIN
     RETURN heads;
 END $$;
 
--- Counts an attempt against a locked message that was delivered alone, and whose lease has expired nevertheless.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_blame(declared @extschema@.sequence_type, message @extschema@.sequenced_message, max_attempts integer, backoff interval)
-RETURNS void
+-- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
+-- delivered alone. If that lease expires too, it has failed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_attempts integer, backoff interval,
+    OUT heads bigint[], OUT suspect bigint)
 LANGUAGE plpgsql AS $$
+DECLARE
+    expired @extschema@.sequenced_message;
 BEGIN
-    PERFORM @extschema@._inbox_fail_claimed(
-        CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(message.sequence_instance_id),
-        @extschema@._inbox_without_content(message), 'the lease expired: the consumer crashed while it handled the message, or never took it',
-        max_attempts, backoff, false);
+    LOOP
+        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most);
+        FOR expired IN
+            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (heads) AND m.leased_until IS NOT NULL ORDER BY array_position(heads, m.id)
+        LOOP
+            IF expired.leased_alone THEN
+                PERFORM @extschema@._inbox_fail_claimed(
+                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(expired.sequence_instance_id),
+                    @extschema@._inbox_without_content(expired), 'the lease expired: the consumer crashed while it handled the message, or never took it',
+                    max_attempts, backoff, false);
+                heads := array_remove(heads, expired.id);
+            ELSE
+                suspect := coalesce(suspect, expired.id);
+            END IF;
+        END LOOP;
+        EXIT WHEN NOT FOUND OR heads <> '{}';     -- an empty result must mean that nothing is due
+    END LOOP;
 END $$;
 
 -- Returns each head, followed by up to this many messages that can run after it: the other READY ones of its context, or else the waiting
@@ -119,9 +136,7 @@ BEGIN
         FROM unnest(heads) AS h (id)
         CROSS JOIN LATERAL (
             SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-                SELECT coalesce(i.next_position = o.position, NOT EXISTS (
-                    SELECT FROM @extschema@.sequenced_message f WHERE f.sequence_instance_id = i.id AND f.state = 'FAILED'))
-                FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS is_in_turn
+                SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l WHERE l.id = o.sequence_instance_id) AS is_in_turn
             FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m);
 END $$;
 
@@ -148,7 +163,6 @@ DECLARE
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     chosen     bigint[];
-    expired    @extschema@.sequenced_message;
     suspect    bigint;
     successors integer;
     until      timestamptz;
@@ -156,20 +170,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
         @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
         @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    chosen := @extschema@._inbox_lock_heads(declared, consumer, contexts, max_messages);
-
-    -- Any message of a batch may have crashed its consumer. Only if that happens again when it is delivered alone, it is to blame.
-    FOR expired IN
-        SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (chosen) AND num_nonnulls(m.leased_until) = 1     -- not through its index
-        ORDER BY array_position(chosen, m.id)
-    LOOP
-        IF expired.leased_alone THEN
-            PERFORM @extschema@._inbox_blame(declared, expired, max_attempts, backoff);
-            chosen := array_remove(chosen, expired.id);
-        ELSE
-            suspect := coalesce(suspect, expired.id);
-        END IF;
-    END LOOP;
+    SELECT h.heads, h.suspect INTO chosen, suspect FROM @extschema@._inbox_choose_heads(declared, consumer, contexts, max_messages, max_attempts, backoff) AS h;
     successors := least(max_messages / greatest(cardinality(chosen), 1), max_per_context) - 1;
     IF suspect IS NOT NULL THEN
         chosen := ARRAY[suspect];

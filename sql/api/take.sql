@@ -4,7 +4,7 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(is_plain boolean, type text, decision text, messages bigint DEFAULT 1) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, type,
+    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
 END $$;
 
@@ -189,6 +189,10 @@ BEGIN
         END IF;
     ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'fail') = 'process' THEN
         RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, error, max_attempts, backoff, is_conflict);
+    END IF;
+    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
+    IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL AND screened.stored IS NULL THEN
+        PERFORM @extschema@._inbox_raise_processed_here(id);
     END IF;
     RETURN 'ignored';
 END $$;

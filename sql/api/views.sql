@@ -29,7 +29,7 @@ CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
 SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
     coalesce(i.name, m.message_type) AS name, m.message_type, m.idempotence_id, m.sequence_instance_id, i.context_id,
     m.position, CASE m.state WHEN 'INCOMING' THEN 'WAITING' ELSE m.state::text END AS state, m.attempts, m.last_error,
-    @extschema@._inbox_due_at(m.state, m.next_attempt_at, m.state_changed_at) AS next_attempt_at,
+    CASE WHEN m.state IN ('READY', 'INCOMING') THEN m.state_changed_at ELSE m.next_attempt_at END AS next_attempt_at,
     CASE
         WHEN m.state = 'INCOMING' THEN 'waiting'
         WHEN m.state <> 'FAILED' THEN lower(m.state)
@@ -136,7 +136,7 @@ BEGIN
             m.attempts, m.last_error
         FROM (
             SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-            FROM @extschema@.inbox_claims c WHERE c.id1 = inbox_lookup.id1 AND c.id2 = inbox_lookup.id2
+            FROM @extschema@._inbox_claim c WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
             UNION ALL
             SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
                 CASE p.kind WHEN 'sequence' THEN p.claimed_to END

@@ -24,6 +24,9 @@ LANGUAGE sql IMMUTABLE RETURN claim_name ^@ chr(1);
 CREATE OR REPLACE FUNCTION @extschema@._inbox_type_of(claim_name text) RETURNS text
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN claim_name ^@ chr(1) THEN substr(claim_name, 2) ELSE claim_name END;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_names_of(type text) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY[type, @extschema@._inbox_stream_name(type)];
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_consumer(consumer text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -259,13 +262,19 @@ END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text) RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
-LANGUAGE sql STABLE AS $$
-    SELECT v.kind, p.claimed_from, p.claimed_to
-    FROM (VALUES ('consumer', $1), ('sequence', @extschema@._inbox_stream_name($1))) AS v (kind, name)
-    CROSS JOIN LATERAL @extschema@._inbox_find_packed(v.name, ARRAY[$2]) AS p
-    WHERE NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim r WHERE r.consumer = v.name AND r.message_id = $2)
-      AND (v.kind = 'consumer' OR NOT EXISTS (
-          SELECT FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = $1 AND c.idempotence_id = $2)) $$;
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY @extschema@._inbox_names_of(type) LOOP
+        kind := CASE name WHEN type THEN 'consumer' ELSE 'sequence' END;
+        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
+            CONTINUE WHEN kind = 'sequence' AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL;
+            CONTINUE WHEN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
+            RETURN NEXT;
+        END LOOP;
+    END LOOP;
+END $$;
 
 -- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its instance
 -- would be a duplicate, although nobody has handled it.
@@ -301,28 +310,39 @@ CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
 SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
 COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
 
-CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
-SELECT 'sequence' AS kind, c.message_type AS id1, c.idempotence_id AS id2, c.created_at AS claimed_at,
+-- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These views
+-- call no function, so that SELECT on inbox_claims is enough to read it.
+CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
+SELECT 'sequence' AS kind, c.message_type AS name, c.idempotence_id AS id2, c.created_at AS claimed_at,
     NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
-SELECT 'consumer', c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+SELECT CASE WHEN c.consumer ^@ chr(1) THEN 'sequence' ELSE 'consumer' END, c.consumer, c.message_id, c.claimed_at, c.attributes,
+    m.sequence_instance_id,     -- a message of a stream is processed unless it is stored
+    coalesce(c.processed_at, CASE WHEN c.consumer ^@ chr(1) AND m.sequence_instance_id IS NULL THEN c.claimed_at END)
 FROM @extschema@._inbox_plain_claim c
-WHERE NOT c.consumer ^@ chr(1) AND (c.place = 3 OR NOT EXISTS (
-    SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id))
+CROSS JOIN LATERAL (
+    SELECT (
+        SELECT o.sequence_instance_id FROM @extschema@.sequenced_message o
+        WHERE c.consumer ^@ chr(1) AND o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id
+        ORDER BY o.sequence_instance_id IS NULL LIMIT 1)) AS m (sequence_instance_id)
+WHERE (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (NOT c.consumer ^@ chr(1) OR (
+      SELECT true FROM @extschema@.sequential_inbox_idempotence o
+      WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL);
+COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
+
+-- Through the join, an index finds the claims of a stream by id1.
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT c.kind, c.name AS id1, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@._inbox_claim c WHERE NOT c.name ^@ chr(1)
 UNION ALL
--- A message of a stream is processed unless it is stored.
-SELECT 'sequence', t.message_type, c.message_id, c.claimed_at, c.attributes, m.sequence_instance_id,
-    CASE WHEN m.id IS NULL THEN coalesce(c.processed_at, c.claimed_at) ELSE c.processed_at END
+SELECT c.kind, t.message_type, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
 FROM (
     SELECT d.message_type FROM @extschema@.sequence_message_type d
     UNION SELECT s.name FROM @extschema@.sequence_type s
     UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
-JOIN @extschema@._inbox_plain_claim c ON c.consumer = chr(1) || t.message_type
-LEFT JOIN @extschema@.sequenced_message m
-    ON m.message_type = t.message_type AND m.idempotence_id = c.message_id AND m.sequence_instance_id IS NOT NULL
-WHERE NOT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence o WHERE o.message_type = t.message_type AND o.idempotence_id = c.message_id)
-  AND (c.place = 3 OR NOT EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id));
+JOIN @extschema@._inbox_claim c ON c.name = chr(1) || t.message_type;
 COMMENT ON VIEW @extschema@.inbox_claims IS
     'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
 COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';

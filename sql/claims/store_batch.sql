@@ -7,6 +7,111 @@ BEGIN
     RETURN @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
 END $$;
 
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim that is not packed, and NULL for the others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    prefix     text := @extschema@._inbox_ring_name(declared, '');
+    generation bigint := CASE WHEN prefix IS NOT NULL THEN @extschema@._inbox_enter_ring() END;
+    claimed    boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    i          integer;
+BEGIN
+    FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
+        claimed[i] := false;
+    END LOOP;
+    FOREACH i IN ARRAY ARRAY(
+        SELECT n FROM unnest(ns) AS n
+        WHERE generation IS NOT NULL AND (
+                SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = prefix || types[n] AND c.message_id = keys[n] LIMIT 1)
+           OR declared.name IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = types[n] AND c.idempotence_id = keys[n]))
+    LOOP
+        claimed[i] := true;
+    END LOOP;
+    RETURN claimed;
+END $$;
+
+-- Whether the ring has a committed claim of one of these messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has_any(ring_name text, keys text[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_enter_ring();
+    IF @extschema@._inbox_has_claims(ring_name, false) THEN
+        PERFORM FROM unnest(keys) AS k (id)
+        WHERE (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = k.id LIMIT 1);
+        IF FOUND THEN
+            RETURN true;
+        END IF;
+    END IF;
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_find_packed(ring_name, keys));
+END $$;
+
+-- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+    ids  text[];
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
+        PERFORM FROM unnest(ids) AS k (id)
+        WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
+            (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+            (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
+        IF FOUND OR @extschema@._inbox_ring_has_any(name, ids) THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RETURN false;
+END $$;
+
+-- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those whose state is
+-- PROCESSED are marked so. If one is a duplicate after all, this returns false, and the caller must roll back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    in_ring  boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    part     record;
+    inserted bigint;
+BEGIN
+    FOR part IN
+        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n] ORDER BY keys[n] COLLATE "C") AS ids
+        FROM unnest(ns) AS n WHERE @extschema@._inbox_ring_name(declared, '') IS NOT NULL GROUP BY types[n] ORDER BY 1
+    LOOP
+        IF in_ring AND cardinality(@extschema@._inbox_insert_plain_claims(part.ring_name, part.ids)) < cardinality(part.ids)
+            OR NOT in_ring AND @extschema@._inbox_ring_has_any(part.ring_name, part.ids)
+        THEN
+            RETURN false;
+        END IF;
+    END LOOP;
+    IF in_ring AND @extschema@._inbox_outlives_ring(declared) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    WITH claim AS (
+        INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
+        SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
+        FROM unnest(ns, states) AS p (n, state)
+        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C"
+        ON CONFLICT DO NOTHING RETURNING true)
+    SELECT count(*) INTO inserted FROM claim;
+    RETURN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') AND inserted = cardinality(ns);
+END $$;
+
+-- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = ANY (keys);
+    END IF;
+    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys);
+END $$;
+
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
     type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)

@@ -9,10 +9,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN least(
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)),
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
-        (SELECT min(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL) ORDER BY 1 LIMIT 1),
+        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY' ORDER BY 1 LIMIT 1),
+        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
 END $$;
 
 -- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
@@ -22,10 +22,7 @@ BEGIN
     IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
         RETURN known.position;
     END IF;
-    RETURN 1 + greatest(0,
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'),
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY'),
-        (SELECT max(m.position) FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'));
+    RETURN (SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l WHERE l.id = instance);
 END $$;
 
 -- Locks the line of a context, if there is one, and claims a message.
@@ -114,4 +111,29 @@ BEGIN
             DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
             HINT = format('If it has a context, pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(declared.name));
     END IF;
+END $$;
+
+-- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT u.n, 'PROCESSED', NULL::bigint FROM unnest(ns) AS u (n) WHERE will_process AND instances[u.n] IS NULL;
+    IF array_remove(instances, NULL) = '{}' THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT c.ns[r.rank], CASE line.last + r.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END, line.last + r.rank
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT CASE
+                WHEN l.is_empty THEN CASE WHEN NOT will_process THEN 0 END
+                WHEN l.state = 'OPEN' AND NOT l.has_incoming
+                    AND (declared.on_failure = 'block' OR coalesce(l.last_waiting, l.last_ready) IS NOT NULL)
+                THEN greatest(l.last_waiting, l.last_ready, l.last_failed)
+            END AS last
+            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+        CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
+        WHERE line.last IS NOT NULL;
 END $$;

@@ -128,3 +128,50 @@ BEGIN
     END LOOP;
     RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause) WHERE c.cause IS NOT NULL);
 END $$;
+
+-- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also those that have none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT ARRAY(
+                SELECT (
+                    SELECT CASE
+                        WHEN count(p.has_passed) = count(*) THEN CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END
+                        WHEN count(p.has_passed) = 0 AND NOT will_process THEN 'WAITING'
+                    END
+                    FROM (
+                        SELECT coalesce(
+                            (SELECT true FROM unnest(c.ns) AS e (n) WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
+                            (SELECT true FROM @extschema@._inbox_instance_claim k
+                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type AND k.processed_at IS NOT NULL LIMIT 1))
+                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t WHERE t.message_type = types[u.n])) AS o (type)
+                        OFFSET 0) AS p (has_passed))
+                FROM unnest(c.ns) AS u (n)) AS states
+            FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND CASE
+                WHEN l.state <> 'OPEN' THEN false
+                WHEN will_process THEN l.is_empty
+                ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
+            END
+            LIMIT 1) AS plan
+        WHERE array_position(plan.states, NULL) IS NULL;
+END $$;
+
+-- Of these instances, which store nothing, returns the complete ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
+        WHERE NOT EXISTS (
+            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r     -- the last ones are usually missing
+            WHERE (
+                SELECT true FROM @extschema@._inbox_instance_claim k
+                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r] AND k.processed_at IS NOT NULL
+                LIMIT 1) IS NULL));
+END $$;

@@ -257,3 +257,30 @@ BEGIN
         retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
     WHERE i.id = instance;
 END $$;
+
+-- Whether a message that need not wait has an instance, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN (declared).ordering <> 'arrival';
+
+-- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or READY and WAITING if the
+-- caller "may_store" them. An ordering is free to plan none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
+    will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
+    FROM (
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process) WHERE declared.ordering = 'arrival'
+        UNION ALL
+        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process) WHERE declared.ordering = 'conditions'
+        UNION ALL
+        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process) WHERE declared.ordering = 'position'
+        UNION ALL
+        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL WHERE declared.name IS NULL) AS p
+    WHERE may_store OR p.state = 'PROCESSED';
+END $$;
+
+-- Which instances such a plan has completed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+LANGUAGE sql RETURN CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END;

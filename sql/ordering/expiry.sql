@@ -39,7 +39,7 @@ BEGIN
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
-    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state = 'FAILED';
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state <> 'SKIPPED';
     UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
     RETURN cardinality(old);
 END $$;

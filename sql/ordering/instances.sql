@@ -144,3 +144,8 @@ DECLARE
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry WHERE i.id = ANY (instances);
 END $$;
+
+-- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;

@@ -95,7 +95,7 @@ BEGIN
         WHERE m.id = message.id;
         PERFORM @extschema@._inbox_reopen(declared, instance);
     ELSE
-        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], message.next_attempt_at);
     END IF;
     RETURN 'requeued';
 END $$;

@@ -185,3 +185,26 @@ BEGIN
     WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
     RETURN least(stored, lower(@extschema@._inbox_decode_ranges(instance.processed_ahead)));
 END $$;
+
+-- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT u.n, CASE WHEN line.is_next AND will_process THEN 'PROCESSED' WHEN line.is_next AND u.n = c.ns[1] THEN 'READY' ELSE 'WAITING' END,
+            positions[u.n]
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}' AND CASE
+                WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
+                ELSE NOT l.has_incoming AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                    AND (positions[c.ns[1]] > l.next_position OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
+            END AS fits
+            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+        CROSS JOIN unnest(c.ns) AS u (n)
+        WHERE line.fits AND (
+            SELECT bool_and(positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
+            FROM generate_subscripts(c.ns, 1) AS r);
+END $$;

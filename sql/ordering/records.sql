@@ -154,15 +154,15 @@ BEGIN
     END IF;
 END $$;
 
--- Marks messages of these locked instances as READY. Returns whether there are any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[]) RETURNS boolean
+-- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since" earlier keeps that time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now timestamptz := clock_timestamp();
-    due timestamptz := now - @extschema@._inbox_backdating();
+    since timestamptz := least(clock_timestamp(), due_since);
+    due   timestamptz := since - @extschema@._inbox_backdating();
 BEGIN
     UPDATE @extschema@.sequenced_message m
-    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = now
+    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since
     WHERE m.id = ANY (messages);
     IF NOT FOUND THEN
         RETURN false;
@@ -171,13 +171,31 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns the READY message of an instance that is handed out next. Postgres inlines this function.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_ready(instance bigint) RETURNS SETOF bigint
-LANGUAGE sql STABLE AS $$
-    SELECT m.id FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance AND m.state = 'READY'
-    ORDER BY m.position, m.created_at
-    LIMIT 1 $$;
+-- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY
+-- with LIMIT does so even in a plan that was made while the table was empty.
+CREATE OR REPLACE VIEW @extschema@._inbox_line AS
+SELECT i.id, i.state, i.next_position, i.processed_ahead,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
+    -- States sort as FAILED, INCOMING, READY, SKIPPED, WAITING.
+    ARRAY(SELECT m.state::text FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state < 'WAITING' AND (m.position < i.next_position AND m.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
+     ORDER BY m.state DESC LIMIT 2) = '{READY}' AS has_one_head,     -- besides WAITING messages, only one READY one counts
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position LIMIT 1) AS first_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_ready,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_failed,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_skipped
+FROM @extschema@.sequence_instance i;
+COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
 -- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is taken first,
 -- and then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in the meantime.

@@ -70,6 +70,11 @@ SELECT inbox_done();
 ROLLBACK TO before_done;
 SELECT inbox_take('pr_plain', 'guarded too', NULL, 'p');
 COMMIT;
+-- A savepoint after inbox_take() comes too late.
+BEGIN;
+SELECT inbox_take('pr_plain', 'guarded', NULL, 'p');
+SELECT inbox_record_failure('pr_plain', 'guarded', NULL, 'p', 'e');
+ROLLBACK;
 SELECT take('pr_plain', 'guarded'), inbox_take('pr_plain', 'guarded', NULL, 'p');
 
 -- Rule 1: a stored row decides. Redeliveries neither use up the backoff nor overwrite it.
@@ -143,11 +148,13 @@ SELECT inbox_declare_sequence('pr_moved', messages => '[{"type": "pr_t"}]', orde
 SELECT inbox_declare_sequence('pr_moved', ordering => 'arrival'), new_ids(4);
 SELECT inbox_drop_sequence('pr_moved'), new_ids(5, NULL);
 SELECT inbox_declare_sequence('pr_moved', messages => '[{"type": "pr_t"}]'), new_ids(6);
+SELECT inbox_record_failure('pr_late', '1', NULL, 'p', 'e', 'pr_l', backoff => '0'), inbox_declare_sequence('pr_late', messages => '[{"type": "pr_l"}]'),
+    take('pr_late', '1', 'k', 'pr_l'), worked('pr_late'), take('pr_late', '1', 'k', 'pr_l');
 
 -- Rule 5: after an expired lease, a message is delivered alone, and only then does a crash count. "killer" crashes each time.
 SELECT inbox_put('pr_crash', 'innocent', NULL, 'p'), inbox_put('pr_crash', 'killer', NULL, 'p'), polled('pr_crash', lease => '0');
 SELECT polled('pr_crash', lease => '0'), take('pr_crash', 'innocent');
-SELECT polled('pr_crash', lease => '0') FROM generate_series(1, 6);
+SELECT polled('pr_crash', lease => '0') FROM generate_series(1, 4);
 SELECT idempotence_id, status, attempts, last_error FROM inbox_messages WHERE name = 'pr_crash';
 -- A context is leased as a whole, and released when its first message fails.
 SELECT bool_and(inbox_put('pr_line', id, left(id, 1), 'p')) FROM unnest('{x1,y1,x2,y2,x3}'::text[]) AS id;
@@ -155,11 +162,15 @@ SELECT polled('pr_line', 4), polled('pr_line'), take('pr_line', 'y1', 'y'), poll
 SELECT inbox_record_failure('pr_line', 'x1', 'x', 'p', 'e', backoff => '0'), take('pr_line', 'x2', 'x'), polled('pr_line', 1),
     take('pr_line', 'x1', 'x'), polled('pr_line');
 SELECT inbox_force(stored('x3')), worked('pr_line');
+-- It is also released when an older message gets ahead.
+SELECT bool_and(inbox_put('pr_steps', id, 'ahead', 'p', 'pr_' || left(id, 1))) FROM unnest('{b1,a1,a2}'::text[]) AS id;
+SELECT polled('pr_steps'), take('pr_steps', 'a1', 'ahead', 'pr_a'), take('pr_steps', 'a2', 'ahead', 'pr_a'), polled('pr_steps', 1),
+    take('pr_steps', 'b1', 'ahead', 'pr_b'), worked('pr_steps');
 
 -- Rule 6: a retry that is due comes before messages that became ready later.
 SELECT inbox_put('pr_line', 'f1', 'f1', 'p'), inbox_record_failure('pr_line', 'f2', 'f2', 'p', 'e', backoff => '0'),
     inbox_put('pr_line', 'f3', 'f3', 'p'), inbox_put('pr_line', 'f4', 'f4', 'p'), inbox_put('pr_line', 'f5', 'f4', 'p');
-SELECT polled('pr_line', 1), polled('pr_line', 1);
+SELECT polled('pr_line', 1, '0'), polled('pr_line'), polled('pr_line', 1);
 SELECT id FROM inbox_poll('pr_line', contexts => '{f1,f4}', max_per_context => 1);
 
 -- Rule 7: bytes, text, an empty payload and a tombstone stay what they are.

@@ -1,0 +1,230 @@
+-- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
+
+-- Checks that an array has one element for each id, unless it is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF cardinality(given) <> size OR array_ndims(given) > 1 OR array_lower(given, 1) <> 1 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must have one element for each id', argument),
+            format('There are %s ids, and its dimensions are %s.', size, coalesce(array_dims(given), 'empty')),
+            'Pass one-dimensional arrays of the same length.');
+    END IF;
+    RETURN true;
+END $$;
+
+-- Returns the size of a batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
+    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[], headers jsonb[])
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    size integer := cardinality(ids);
+BEGIN
+    PERFORM @extschema@._inbox_check_text('ids', size::text, 20), @extschema@._inbox_check_batch_size('ids', size),
+        @extschema@._inbox_check_parallel('ids', ids, size), @extschema@._inbox_check_parallel('contexts', contexts, size), @extschema@._inbox_check_parallel('types', types, size),
+        @extschema@._inbox_check_parallel('positions', positions, size), @extschema@._inbox_check_parallel('payloads', payloads, size),
+        @extschema@._inbox_check_parallel('message_keys', message_keys, size), @extschema@._inbox_check_parallel('headers', headers, size);
+    RETURN size;
+END $$;
+
+-- Returns the messages that a set-based step could take: valid and small ones whose key occurs once.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
+    payloads bytea[], message_keys bytea[], headers jsonb[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    positioned  boolean := @extschema@._inbox_has_positions(declared);
+    known_types text[] := ARRAY(
+        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type) WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
+BEGIN
+    RETURN ARRAY(
+        SELECT u.n
+        FROM (
+            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
+            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END HAVING count(*) = 1 OFFSET 0) AS u (n)
+        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n]) AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)) <= 1048576
+          AND CASE
+              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+                  AND (NOT positioned OR positions[u.n] BETWEEN 1 AND 9223372036854775806)
+          END);
+END $$;
+
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. "claimed" is NULL for a
+-- message that is not ordinary. Without a context, each message stands alone.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
+    types text[], keys text[], contexts text[], claimed boolean[], takes_duplicates boolean,
+    OUT records bigint[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    records := ARRAY(
+        SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        FROM generate_subscripts(keys, 1) AS n);
+    IF false = ALL (claimed) AND array_remove(records, NULL) = '{}' THEN
+        fresh := ARRAY(SELECT generate_subscripts(keys, 1));
+        RETURN;
+    END IF;
+    SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
+        array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
+    INTO stored, fresh, duplicates
+    FROM (
+        SELECT n, bool_and(claimed[n] IS NOT NULL AND records[n] IS NOT NULL) OVER w AS all_stored,
+            bool_and(claimed[n] IS NOT NULL AND records[n] IS NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
+        FROM generate_subscripts(keys, 1) AS n
+        WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
+END $$;
+
+-- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
+    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
+    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[], OUT instances bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    claimed  boolean[] := @extschema@._inbox_are_claimed(declared, types, keys, ordinary);
+    kinds    record;
+    plan     record;
+    i        integer;
+BEGIN
+    results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
+    IF declared.name IS NOT NULL THEN
+        instances := @extschema@._inbox_lock_batch(declared, contexts, array_positions(claimed, false), intent <> 'put');
+    END IF;
+    IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
+        RETURN;
+    END IF;
+
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    kinds := @extschema@._inbox_classify_batch(types, keys, contexts, claimed, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
+    IF kinds.fresh IS NOT NULL THEN
+        plan := @extschema@._inbox_plan_batch(declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+        IF plan.ns IS NOT NULL AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states) THEN
+            PERFORM @extschema@._inbox_accept_batch(declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states, plan.places);
+            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
+            FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
+            FOREACH i IN ARRAY plan.ns LOOP
+                results[i] := true;
+            END LOOP;
+            FOREACH i IN ARRAY CASE intent WHEN 'take' THEN array_positions(plan.states, 'WAITING') ELSE '{}' END LOOP
+                results[plan.ns[i]] := false;
+            END LOOP;
+        END IF;
+    END IF;
+    IF kinds.duplicates IS NOT NULL THEN
+        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*)) FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
+        FOREACH i IN ARRAY kinds.duplicates LOOP
+            results[i] := false;
+        END LOOP;
+    END IF;
+    IF kinds.stored IS NOT NULL AND intent = 'take' THEN
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, kinds.records, kinds.stored) LOOP
+            results[i] := true;
+        END LOOP;
+    END IF;
+END $$;
+
+-- Returns the messages that are left, in the order in which all batches lock them. If an id occurs in two contexts, the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], keys text[], contexts text[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rest integer[] := array_positions(results, NULL);
+BEGIN
+    IF cardinality(rest) < 2 THEN
+        RETURN rest;
+    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1) THEN
+        RETURN rest;
+    END IF;
+    RETURN ARRAY(
+        SELECT n FROM unnest(rest) AS n ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
+    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    message_keys bytea[], headers jsonb[], payload_texts text[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    size       integer := @extschema@._inbox_check_batch(ids, contexts, labels, positions, payloads, message_keys, headers);
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n]) FROM generate_series(1, size) AS n);
+    aliases    text[];
+    results    boolean[];
+    message    @extschema@.sequenced_message;
+    i          integer;
+BEGIN
+    IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
+        payloads := ARRAY(SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
+    ELSIF payloads IS NULL THEN
+        PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
+    END IF;
+    -- Any context will do, if the consumer has contexts.
+    aliases := ARRAY(
+        SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
+        FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
+    results := (@extschema@._inbox_run_batch(declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, ids, contexts) LOOP
+        message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
+        results[i] := CASE intent
+            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message) ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message)
+        END;
+    END LOOP;
+    RETURN results;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    results boolean[] := @extschema@._inbox_deliver_batch('take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+BEGIN
+    PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
+    RETURN results;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_take_batch IS 'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+BEGIN
+    RETURN @extschema@._inbox_deliver_batch('put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put_batch IS 'does inbox_put() for many messages; returns one value for each id, in the same order';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
+    message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
+    message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
+RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    size      integer := @extschema@._inbox_check_batch(idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
+    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances bigint[];
+    sequences text[];
+    rest      integer[];
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type) FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
+    IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        SELECT b.results, b.instances INTO results, instances
+        FROM @extschema@._inbox_run_batch(
+            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
+    END IF;
+    rest := @extschema@._inbox_rest_of_batch(results, idempotence_ids, context_ids);
+    RETURN QUERY
+        SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
+        FROM (
+            SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
+                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n], positions[n]) AS r
+            UNION ALL
+            SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
+        ORDER BY a.n;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS 'does inbox_receive() for many messages; returns one row for each id, in the same order';
