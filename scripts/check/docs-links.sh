@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the links of the documentation: each file and heading exists, each page in docs/ is in the table of contents, and
+# Checks the links of the documentation and the alerts: each file and heading exists, each page in docs/ is in the table of contents, and
 # the Makefile has each target that a page names. Links to other sites are not checked.
 
 # shellcheck source=scripts/lib/common.sh
@@ -19,20 +19,27 @@ complain() {
     wrong=1
 }
 
+# check_link PAGE LINK FILE
+check_link() {
+    if [ ! -f "$3" ]; then
+        complain "$1: $2 does not exist"
+    elif [[ $2 == *#* ]] && ! anchors "$3" | grep -qxF "${2#*#}"; then
+        complain "$1: $2 has no such heading"
+    fi
+}
+
 for page in $(markdown_pages) docs/SUMMARY.md; do
     for link in $(links "$page"); do
         file=${link%%#*}
-        file=${file:+$(dirname "$page")/}${file:-$page}
-        if [ ! -f "$file" ]; then
-            complain "$page: $link does not exist"
-        elif [[ $link == *#* ]] && ! anchors "$file" | grep -qxF "${link#*#}"; then
-            complain "$page: $link has no such heading"
-        fi
+        check_link "$page" "$link" "${file:+$(dirname "$page")/}${file:-$page}"
     done
     for make_target in $(grep -ohE '(^|`)make [a-z][a-z.-]*' "$page" | sed 's/.* //' | sort -u); do
         grep -q "^$make_target:" Makefile || complain "$page: there is no make $make_target"
     done
 done
+while read -r link; do
+    check_link monitoring/alerts.yml "$link" "${link%%#*}"
+done < <(sed -n 's/.*runbook_url: //p' monitoring/alerts.yml)
 for page in docs/*.md; do
     [ "$page" = docs/SUMMARY.md ] || grep -qF "](${page#docs/})" docs/SUMMARY.md || complain "$page is not in docs/SUMMARY.md"
 done

@@ -23,10 +23,17 @@ CREATE TEMPORARY VIEW function AS
     WHERE pronamespace = 'public'::regnamespace AND proname !~ '^_' AND 'uuid'::regtype <> ALL (proargtypes)
         AND obj_description(oid, 'pg_proc') !~ '^deprecated';
 
-SELECT name, replace(regexp_replace(regexp_replace(
-    format('%s(%s) → %s', name, pg_get_function_arguments(oid), pg_get_function_result(oid)),
-    '::[a-z ]+(\[\])?', '', 'g'), ', OUT (.*)[)] → record', ') → TABLE(\1)'), 'OUT ', '')
+-- The page writes "=" for DEFAULT, no casts, and OUT arguments as a table.
+SELECT 'Function', regexp_replace(regexp_replace(regexp_replace(
+    replace(format('%s(%s)%s', name, pg_get_function_arguments(oid), ' → ' || pg_get_function_result(oid)), ' DEFAULT ', ' = '),
+    '_inbox_no_payload(_text)?[(][)]', 'omitted', 'g'), ', OUT (.*)[)] → record', ') → TABLE(\1)'), '::[a-z ]+(\[\])?|OUT |IN ', '', 'g')
 FROM function;
+
+-- The page says that there is none.
+SELECT 'Column without a comment', c.relname || '.' || a.attname
+FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
+WHERE c.relnamespace = 'public'::regnamespace AND c.relkind IN ('r', 'v') AND c.relname !~ '^_'
+    AND concat(obj_description(c.oid, 'pg_class')) !~ '^deprecated' AND col_description(c.oid, a.attnum) IS NULL;
 
 SELECT CASE relkind WHEN 'v' THEN 'Views' ELSE 'Tables' END, relname FROM pg_class
 WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'v') AND relname !~ '^_|^inbox_claim_[12]$|^inbox_packed_[1-9]'
@@ -43,9 +50,11 @@ CREATE ROLE "docs operator";
 DO $$ BEGIN
     PERFORM inbox_grant('docs consumer', 'consumer'), inbox_grant('docs monitor', 'monitor'), inbox_grant('docs operator', 'operator');
 END $$;
-SELECT 'Access', a.access || ' ' || string_agg(DISTINCT f.name::text COLLATE "C", ', ')
+SELECT 'Access', a.access || ' ' || string_agg(DISTINCT substr(f.name, length('inbox_') + 1) COLLATE "C", ', ')
 FROM unnest(ARRAY['consumer', 'monitor', 'operator']) AS a (access)
 JOIN function f ON has_function_privilege('docs ' || a.access, f.oid, 'EXECUTE')
+    <> (a.access = 'operator' AND (     -- its row lists the difference from the other two
+        has_function_privilege('docs consumer', f.oid, 'EXECUTE') OR has_function_privilege('docs monitor', f.oid, 'EXECUTE')))
 GROUP BY a.access;
 ROLLBACK;
 
@@ -54,7 +63,8 @@ DO $$ BEGIN
     PERFORM inbox_declare_sequence('order', '30 days', '[{"type": "placed"}]');
     PERFORM inbox_claim('billing', 'a'), inbox_receive('placed', 'a', 'one');
     PERFORM inbox_fail('billing', 'b', retry_after => '1 hour', payload => ''), inbox_fail('billing', 'c');
-    UPDATE inbox_worker_status SET last_run_at = now(), last_error_at = now();
+    PERFORM inbox_housekeeping();
+    UPDATE inbox_worker_status SET last_error_at = now();
 END $$;
 SELECT DISTINCT 'All', concat_ws(' ', name, type, nullif(unit, '')) FROM inbox_metrics();
 SQL
@@ -63,12 +73,12 @@ SQL
 # Prints the same for the pages: the code below a heading, and the first cells of each table row that begins with code.
 on_page() {
     awk '
-        function print_signature() { if (signature) print heading ": " signature; signature = "" }
+        function print_signature() { if (signature) print "Function: " signature; signature = "" }
         /^#/ { heading = $2 }
         /^```/ { print_signature() }
         /^inbox_/ { print_signature(); signature = $0 }
         /^    / && signature { sub(/^ +/, " "); signature = signature $0 }
-        /^\| `/ && (FILENAME ~ /reference/ || /^\| `sequential_inbox_/) {
+        /^\| `/ && heading != "Alerts" {
             split($0, code, "`")
             gsub(/`/, "")
             split($0, cell, / *\| */)

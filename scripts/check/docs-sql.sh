@@ -56,7 +56,10 @@ for group in "${pages[@]}"; do
     IFS=+ read -ra group <<<"$group"
     grep -q '^```sql$' "${group[@]}" || continue
     on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
-    on_database "$database" --output=/dev/null "$install"
+    # These two pages install into a schema that is not in the search_path.
+    case ${group[0]} in README.md | docs/tutorial.md) schema=inbox ;; *) schema=public ;; esac
+    on_database "$database" --output=/dev/null \
+        --command="SET client_min_messages = warning; CREATE SCHEMA IF NOT EXISTS $schema; SET search_path = $schema" "$install"
     for page in "${group[@]}"; do
         : >"$scratch/stated"
         extract "$page" >"$scratch/script"
