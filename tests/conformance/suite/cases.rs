@@ -209,9 +209,10 @@ fn another_service(run: &mut Run, consumer: &str) {
     run.expect(&other, &theirs);
 }
 
-/// psql ends with its connection. The others record the failure on a new one.
+/// psql and the Rust client have one connection, and need a redelivery. The others record the
+/// failure on a new one.
 fn expect_lost_connection(run: &mut Run) {
-    let is_interrupted = run.example == Example::Sql;
+    let is_interrupted = matches!(run.example, Example::Sql | Example::Rust);
     assert_eq!(mem::take(&mut run.interruptions), u32::from(is_interrupted));
 }
 

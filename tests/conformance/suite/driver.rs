@@ -16,6 +16,7 @@ pub enum Example {
     Typescript,
     Java,
     Sql,
+    Rust,
 }
 
 fn built(path: &str) -> String {
@@ -49,6 +50,7 @@ impl Example {
             Self::Webhook => python(database, "webhook_driver"),
             Self::Typescript => service(database, "node", &[&built("typescript/driver.js")]),
             Self::Java => service(database, "java", &["-XX:TieredStopAtLevel=1", "Driver"]),
+            Self::Rust => service(database, env!("CARGO_BIN_EXE_conformance-driver"), &[]),
             Self::Sql => service(database, "psql", &["--no-psqlrc", "--quiet"]),
         }
     }

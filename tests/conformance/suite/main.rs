@@ -46,6 +46,7 @@ conformance! {
     typescript: Typescript,
     java: Java,
     plpgsql: Sql,
+    rust: Rust,
 }
 
 /// Some drivers split a string at semicolons, or look for placeholders in it.
