@@ -24,7 +24,7 @@ consume() {
     PGUSER=inbox_example PGDATABASE=$database PGCLIENTENCODING=UTF8 timeout 120 "$@" 2>"$log" || fail "$(tail -n 20 "$log")"
 }
 
-ledger() { on_database "$database" --command='SELECT * FROM ledger ORDER BY entry'; }
+ledger() { on_database "$database" --no-align --command='SELECT * FROM ledger ORDER BY entry'; }
 
 # check NAME COMMAND…
 check() {
