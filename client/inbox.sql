@@ -573,6 +573,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     unused text;
 BEGIN
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regprocedure has quoted the names
     keep := keep || ARRAY['@extschema@._inbox_functions()', '@extschema@._inbox_relations()',
         '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
         '@extschema@._inbox_installed_internals()', '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
@@ -7592,6 +7593,7 @@ BEGIN
             DETAIL = 'A reset deletes all claims and stored messages.',
             HINT = 'In tests, connect as the role that has installed the inbox.';
     END IF;
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regclass has quoted the names
     EXECUTE (
         SELECT 'TRUNCATE ' || string_agg(to_regclass('@extschema@.' || r.name)::text, ', ')
         FROM @extschema@._inbox_relations() r WHERE r.holds = 'state');
@@ -7755,6 +7757,7 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     statement text;
 BEGIN
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: Postgres has quoted the names
     FOR statement IN
         SELECT format('REVOKE ALL ON %s FROM %s', g.target, string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
         FROM @extschema@._inbox_grants() g
@@ -7798,7 +7801,7 @@ DECLARE
     -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message needs do
     -- without "jit = off", because a setting takes time, too. They read few rows.
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
-        _inbox_resolve_failure, _inbox_try_claim, inbox_receive, inbox_try_claim}';
+        _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     listed   record;
 BEGIN
     FOR listed IN

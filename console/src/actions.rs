@@ -256,9 +256,9 @@ impl Outcome {
         let not_done = format!("{targets} could not be {}", done.to_lowercase());
         match self {
             Self::Done => format!("{done} {targets}."),
-            Self::Refused if action.name == RETRY.name => format!(
-                "{not_done}. Fix the cause of the rejection, or use “Process now”."
-            ),
+            Self::Refused if action.name == RETRY.name => {
+                format!("{not_done}. Fix the cause of the rejection, or use “Process now”.")
+            }
             Self::Refused => format!("{not_done} in the current state."),
             Self::Stale => format!("{targets} had already changed."),
             Self::Failed(error) => format!("{not_done}: {error}"),

@@ -9,6 +9,7 @@ BEGIN
             DETAIL = 'A reset deletes all claims and stored messages.',
             HINT = 'In tests, connect as the role that has installed the inbox.';
     END IF;
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regclass has quoted the names
     EXECUTE (
         SELECT 'TRUNCATE ' || string_agg(to_regclass('@extschema@.' || r.name)::text, ', ')
         FROM @extschema@._inbox_relations() r WHERE r.holds = 'state');

@@ -105,6 +105,7 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     statement text;
 BEGIN
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: Postgres has quoted the names
     FOR statement IN
         SELECT format('REVOKE ALL ON %s FROM %s', g.target, string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
         FROM @extschema@._inbox_grants() g

@@ -42,6 +42,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     unused text;
 BEGIN
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regprocedure has quoted the names
     keep := keep || ARRAY['@extschema@._inbox_functions()', '@extschema@._inbox_relations()',
         '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
         '@extschema@._inbox_installed_internals()', '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];

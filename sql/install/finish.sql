@@ -7,7 +7,7 @@ DECLARE
     -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message needs do
     -- without "jit = off", because a setting takes time, too. They read few rows.
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
-        _inbox_resolve_failure, _inbox_try_claim, inbox_receive, inbox_try_claim}';
+        _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     listed   record;
 BEGIN
     FOR listed IN

@@ -186,7 +186,7 @@ fn g13_an_upgrade_by_a_superuser_leaves_the_inbox_to_its_owner() {
     ));
     database.execute(INBOX_SQL);
     database.execute(&format!(
-        "SET ROLE app; SELECT inbox_claim('billing', 'm'), inbox_reset(); {INBOX_SQL}"
+        "SET ROLE app; SELECT inbox_claim('billing', 'm'); {INBOX_SQL} SELECT inbox_reset()"
     ));
 }
 
@@ -260,4 +260,27 @@ fn g13_a_role_with_every_grant_option_can_still_grant_access() {
     );
     assert_eq!(warnings(&database, &script), [""; 0]);
     database.execute("SET ROLE delegate; SELECT inbox_claim('billing', 'm'), inbox_housekeeping()");
+}
+
+/// The functions in a view run with the privileges of its reader.
+#[test]
+fn g13_a_role_with_single_views_still_reads_them() {
+    for release in released_files(INBOX_SQL) {
+        let database = installed(&release.install);
+        fill(&mut Session::new(&database));
+        database.execute("GRANT USAGE ON SCHEMA inbox TO single");
+        let mut views = lines(
+            &database,
+            "SELECT viewname::text FROM pg_views WHERE schemaname = 'inbox'",
+        );
+        views.retain(|view| {
+            let read = format!("GRANT SELECT ON {view} TO single; SET ROLE single; TABLE {view}");
+            database.observer().batch_execute(&read).is_ok()
+        });
+        assert!(views.contains("inbox_dead_letters"), "{views:?}");
+        database.execute(release.upgrade);
+        for view in views {
+            database.execute(&format!("SET ROLE single; TABLE {view}"));
+        }
+    }
 }

@@ -73,7 +73,7 @@ fn g13_access_is_granted_after_the_schema_is_renamed() {
             "ALTER SCHEMA",
         ));
         database.execute(
-            "SELECT messages.inbox_grant('operator', 'operator'), messages.inbox_reset(); SET ROLE operator;
+            "SELECT messages.inbox_grant('operator', 'operator'); SET ROLE operator;
              SELECT messages.inbox_claim('billing', 'm'), messages.inbox_housekeeping()",
         );
         let stale = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'messages'::regnamespace AND pg_get_functiondef(oid) ~ '''inbox[.'']'";

@@ -16,7 +16,7 @@ SELECT identity FROM extension_object o JOIN pg_class c ON c.oid = o.objid
 
 -- Consumers cannot call the internal functions of operators.
 SET ROLE regress_consumer;
-SELECT state FROM error_of($$SELECT _inbox_end_instance(1, 'CLOSED', true, 'reason')$$);
+SELECT state FROM error_of($$SELECT _inbox_end_instance(NULL, 1, 'CLOSED', true, 'reason')$$);
 RESET ROLE;
 -- An operator that becomes a monitor or a consumer loses the rest. A role can be both. Backslashes make no difference.
 CREATE ROLE regress_changed;
@@ -44,6 +44,10 @@ SELECT inbox_claim('grants', 'a'), inbox_try_claim('grants', 'a'), inbox_claim_b
 SELECT type, decision, released FROM unnest('{g2,g1}'::text[]) AS type, inbox_receive(type, 'a', 'a', 'payload');
 SELECT idempotence_id FROM inbox_next(:a);
 SELECT idempotence_id FROM inbox_next(consumers => '{grants}');
+BEGIN;
+SELECT inbox_take('protocol grants', 'a', payload => 'x'), inbox_done(), inbox_put('protocol grants', 'b', payload => 'x');
+SELECT id, inbox_record_failure('protocol grants', id, payload => payload) FROM inbox_poll('protocol grants');
+ROLLBACK;
 BEGIN ISOLATION LEVEL REPEATABLE READ;
 SELECT inbox_claim('grants', 'c'), inbox_claim('g0', 'c', :a), decision FROM inbox_receive('g2', 'c', 'c');
 COMMIT;
