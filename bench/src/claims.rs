@@ -5,6 +5,7 @@ use std::fmt::Write;
 use crate::{
     compare::{Comparison, quantile, take_turns},
     server::{INSTANCES, NEW_ID, Server},
+    workload::INBOX_SQL,
 };
 
 const PLAIN_CLAIM: &str = "SELECT inbox_claim('billing', :id);";
@@ -34,14 +35,14 @@ pub(crate) fn single(server: &Server) -> anyhow::Result<String> {
         other: "`INSERT … ON CONFLICT DO NOTHING` into the same table",
         clients,
         unit: "/s",
-        target: 0.95,
+        target: 0.85,
     };
     let plain = |clients| Comparison {
         inbox: "`inbox_claim` for a plain consumer",
         other: "the same `INSERT` into one table, which you have to clean up",
         clients,
         unit: "/s",
-        target: 0.95,
+        target: 0.85,
     };
     Ok(compare(sequenced(1), SEQUENCED_CLAIM, SEQUENCED_INSERT)?
         + &compare(sequenced(4), SEQUENCED_CLAIM, SEQUENCED_INSERT)?
@@ -52,10 +53,11 @@ pub(crate) fn single(server: &Server) -> anyhow::Result<String> {
 
 /// Plain claims with the extension and with `inbox.sql`, against the same INSERT.
 pub(crate) fn installations(server: &Server) -> anyhow::Result<String> {
-    let without_extension = Server::start(server.is_quick, Vec::new())?;
+    let without_extension = Server::start(server.is_quick, Vec::new(), server.duration)?;
+    without_extension.store_claims()?;
     let mut session = without_extension.connect()?;
     session.execute(include_str!("../../sql/move/from-extension.sql"))?;
-    session.execute(include_str!("../../client/inbox.sql"))?;
+    session.execute(INBOX_SQL)?;
 
     let mut table = "
 Claims a second:

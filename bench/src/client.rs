@@ -43,7 +43,7 @@ impl Worker {
              INSERT INTO stock SELECT g, 0 FROM generate_series(1, {ITEMS}) g ON CONFLICT DO NOTHING"
         ))?;
         let take = "UPDATE stock SET pieces = pieces - 1 WHERE item = $1::text::int";
-        let take = session.runtime.block_on(session.client.prepare(take))?;
+        let take = session.prepare(take)?;
         let consumer = Consumer::plain("billing");
         Ok(Self {
             session,

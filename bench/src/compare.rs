@@ -51,20 +51,39 @@ impl Comparison<'_> {
 /// the work that each one leaves to its server.
 pub(crate) fn take_turns<const SIDES: usize>(
     server: &Server,
-    mut sides: [Side<'_>; SIDES],
+    sides: [Side<'_>; SIDES],
 ) -> anyhow::Result<[Vec<f64>; SIDES]> {
+    let mut figures = turns(server.rounds, SIDES, |side| sides[side]())?;
+    Ok(std::array::from_fn(|side| {
+        std::mem::take(&mut figures[side])
+    }))
+}
+
+/// Does the same for sides that have numbers. Returns the figures by side and round.
+pub(crate) fn turns<T>(
+    rounds: usize,
+    sides: usize,
+    mut measure: impl FnMut(usize) -> anyhow::Result<T>,
+) -> anyhow::Result<Vec<Vec<T>>> {
+    let mut figures = Vec::new();
     // The first measurement warms up caches and does not count.
-    for side in &mut sides {
-        side()?;
+    for side in 0..sides {
+        measure(side)?;
+        figures.push(Vec::new());
     }
-    let mut figures = [const { Vec::new() }; SIDES];
-    for round in 0..server.rounds {
-        for turn in 0..SIDES {
-            let side = [turn, SIDES - 1 - turn][round % 2];
-            figures[side].push(sides[side]()?);
+    for round in 0..rounds {
+        for turn in 0..sides {
+            let side = [turn, sides - 1 - turn][round % 2];
+            figures[side].push(measure(side)?);
         }
     }
     Ok(figures)
+}
+
+/// Divides the figures of two sides round by round, and returns the median.
+pub(crate) fn median_ratio(ours: &[f64], others: &[f64]) -> f64 {
+    let mut ratios: Vec<_> = ours.iter().zip(others).map(|(a, b)| a / b).collect();
+    quantile(&mut ratios, 0.5)
 }
 
 /// Returns the value that this part of all values does not exceed. There must be at least one.

@@ -5,13 +5,20 @@ mod backlog;
 mod claims;
 mod client;
 mod compare;
+mod document;
 mod growth;
+mod link;
+mod network;
 mod orders;
+mod queue;
 mod receive;
 mod rotation;
 mod server;
+mod sustained;
+mod workers;
+mod workload;
 
-use std::{fs, thread};
+use std::{thread, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
@@ -29,6 +36,10 @@ struct Options {
     #[arg(long, value_delimiter = ',', default_values_t = [1, 10])]
     millions: Vec<i64>,
 
+    /// How long the benchmark `sustained` runs
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(6..=86_400))]
+    duration: u64,
+
     /// Check that everything runs. The figures mean little
     #[arg(long)]
     quick: bool,
@@ -41,7 +52,16 @@ struct Options {
 /// Returns rows of the table, or text below it.
 type Benchmark = fn(&Server) -> anyhow::Result<String>;
 
-const BENCHMARKS: [(&str, Benchmark); 10] = [
+/// These create their own databases.
+const END_TO_END: [(&str, Benchmark); 4] = [
+    ("network", network::table),
+    ("queue", queue::table),
+    ("workers", workers::slow_handler),
+    ("sustained", sustained::reference_workload),
+];
+
+/// These share a database with stored claims.
+const CALLS: [(&str, Benchmark); 10] = [
     ("claims", claims::single),
     ("batches", claims::batches),
     ("receive", receive::in_order),
@@ -56,30 +76,47 @@ const BENCHMARKS: [(&str, Benchmark); 10] = [
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    let names = BENCHMARKS.map(|(name, _)| name);
+    let names: Vec<_> = END_TO_END
+        .iter()
+        .chain(&CALLS)
+        .map(|(name, _)| *name)
+        .collect();
     let unknown = options.only.iter().find(|name| !names.contains(&&***name));
     ensure!(unknown.is_none(), "choose from: {}", names.join(", "));
+    let is_chosen = |(name, _): &&(&str, Benchmark)| {
+        options.only.is_empty() || options.only.iter().any(|it| it == name)
+    };
 
-    eprintln!("Storing claims …");
-    let server = Server::start(options.quick, options.millions)?;
-    let mut figures = environment(&server)?;
-    for (name, run) in BENCHMARKS {
-        if options.only.is_empty() || options.only.iter().any(|it| it == name) {
-            eprintln!("Measuring {name} …");
-            let result = run(&server).context(name)?;
-            if result.starts_with('|') && !figures.contains(compare::HEADER) {
-                figures += compare::HEADER;
-            }
-            figures += &result;
+    let duration = Duration::from_secs(if options.quick { 6 } else { options.duration });
+    let start = || Server::start(options.quick, options.millions.clone(), duration);
+    let mut has_header = false;
+    let mut measure = |server: &Server, (name, run): &(&'static str, Benchmark)| {
+        let figures = run(server).context(*name)?;
+        let is_row = figures.starts_with('|');
+        if is_row && !has_header {
+            print!("{}", compare::HEADER);
         }
+        has_header = is_row;
+        print!("{figures}");
+        if options.document {
+            document::write(name, &figures)?;
+        }
+        anyhow::Ok(())
+    };
+
+    let server = start()?;
+    measure(&server, &("machine", environment))?;
+    // A new server has no autovacuum or checkpoint left over from the benchmark before.
+    for benchmark in END_TO_END.iter().filter(is_chosen) {
+        measure(&start()?, benchmark)?;
     }
-    print!("{figures}");
-    if options.document {
-        let page = "docs/performance.md";
-        let text = fs::read_to_string(page).context(page)?;
-        fs::write(page, insert(&text, &figures).context(page)?)?;
+    if CALLS.iter().any(|benchmark| is_chosen(&benchmark)) {
+        server.store_claims()?;
     }
-    Ok(())
+    CALLS
+        .iter()
+        .filter(is_chosen)
+        .try_for_each(|benchmark| measure(&server, benchmark))
 }
 
 fn environment(server: &Server) -> anyhow::Result<String> {
@@ -90,25 +127,4 @@ fn environment(server: &Server) -> anyhow::Result<String> {
         thread::available_parallelism()?,
         server.rounds,
     ))
-}
-
-/// Replaces what is between the two comments `figures: begin` and `figures: end` of a page.
-fn insert(page: &str, figures: &str) -> anyhow::Result<String> {
-    let (before, rest) = page.split_once("<!-- figures: begin").context("no begin")?;
-    let (comment, rest) = rest.split_once('\n').context("no line")?;
-    let (_, after) = rest.split_once("<!-- figures: end").context("no end")?;
-    Ok(format!(
-        "{before}<!-- figures: begin{comment}\n{figures}<!-- figures: end{after}"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn only_the_figures_of_a_page_are_replaced() {
-        let page = "a\n<!-- figures: begin. Why -->\nold\n<!-- figures: end -->\nb\n";
-        let new = "a\n<!-- figures: begin. Why -->\nnew\n<!-- figures: end -->\nb\n";
-        assert_eq!(super::insert(page, "new\n").unwrap(), new);
-        assert!(super::insert("a\nb\n", "new\n").is_err());
-    }
 }

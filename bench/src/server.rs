@@ -8,7 +8,9 @@ use std::{
 use anyhow::{Context, ensure};
 use throwaway_cluster::Cluster;
 use tokio::runtime::{self, Runtime};
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, Statement};
+
+use crate::link::Link;
 
 /// Draws a new message id in a script for pgbench.
 pub(crate) const NEW_ID: &str = "\\set id random(1000000000000000000, 8999999999999999999)\n";
@@ -24,10 +26,16 @@ pub(crate) struct Server {
     pub(crate) rounds: usize,
     /// How long one side runs in one round.
     pub(crate) seconds: u32,
+    /// How long the sustained load lasts.
+    pub(crate) duration: Duration,
 }
 
 impl Server {
-    pub(crate) fn start(is_quick: bool, millions: Vec<i64>) -> anyhow::Result<Self> {
+    pub(crate) fn start(
+        is_quick: bool,
+        millions: Vec<i64>,
+        duration: Duration,
+    ) -> anyhow::Result<Self> {
         let cluster = Cluster::builder()
             .setting("shared_buffers", "512MB")
             // No checkpoint and no new WAL file disturbs a measurement.
@@ -35,19 +43,37 @@ impl Server {
             .setting("min_wal_size", "2GB")
             .setting("checkpoint_timeout", "30min")
             .start()?;
-        let server = Self {
+        Ok(Self {
             cluster,
             is_quick,
             millions,
             rounds: if is_quick { 1 } else { 9 },
             seconds: if is_quick { 1 } else { 2 },
-        };
-        server.store_claims()?;
-        Ok(server)
+            duration,
+        })
+    }
+
+    /// Starts a second server as in production: with checkpoints, statistics and the background worker.
+    pub(crate) fn with_housekeeping(&self) -> anyhow::Result<Self> {
+        // Ten minutes have the default interval.
+        let interval = (self.duration / 10).as_millis().min(60_000);
+        let cluster = Cluster::builder()
+            .setting("shared_buffers", "512MB")
+            .preload("sequential_inbox")
+            .setting(
+                "sequential_inbox.housekeeping_interval",
+                interval.to_string(),
+            )
+            .start()?;
+        Ok(Self {
+            cluster,
+            millions: Vec::new(),
+            ..*self
+        })
     }
 
     /// Stores so many claims of each kind that their indexes have three levels.
-    fn store_claims(&self) -> anyhow::Result<()> {
+    pub(crate) fn store_claims(&self) -> anyhow::Result<()> {
         let mut session = self.connect()?;
         session.execute(&format!(
             "CREATE EXTENSION sequential_inbox;
@@ -120,14 +146,15 @@ impl Server {
     }
 
     pub(crate) fn connect_to(&self, database: &str) -> anyhow::Result<Session> {
-        let runtime = runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let dsn = self.cluster.dsn_of(database);
-        let connect = tokio_postgres::connect(&dsn, NoTls);
-        let (client, connection) = runtime.block_on(connect)?;
-        runtime.spawn(connection);
-        Ok(Session { runtime, client })
+        Session::open(&self.cluster.dsn_of(database))
+    }
+
+    /// Connects through a proxy that adds a millisecond to each round trip.
+    pub(crate) fn connect_from_afar(&self, database: &str) -> anyhow::Result<(Session, Link)> {
+        let link = Link::to(self.cluster.port())?;
+        let [near, far] = [self.cluster.port(), link.port].map(|port| format!("port={port}"));
+        let session = Session::open(&self.cluster.dsn_of(database).replace(&near, &far))?;
+        Ok((session, link))
     }
 }
 
@@ -138,6 +165,20 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    fn open(dsn: &str) -> anyhow::Result<Self> {
+        let runtime = runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let (client, connection) = runtime.block_on(tokio_postgres::connect(dsn, NoTls))?;
+        runtime.spawn(connection);
+        Ok(Self { runtime, client })
+    }
+
+    pub(crate) fn prepare(&self, sql: &str) -> anyhow::Result<Statement> {
+        let statement = self.runtime.block_on(self.client.prepare(sql));
+        statement.with_context(|| sql.to_owned())
+    }
+
     pub(crate) fn execute(&mut self, sql: &str) -> anyhow::Result<()> {
         let done = self.runtime.block_on(self.client.batch_execute(sql));
         done.with_context(|| sql.to_owned())
