@@ -74,3 +74,15 @@ fn a_claim_resolves_a_failure_while_it_is_retried() {
     END $$";
     assert!(race(&database, [claim, retry]).is_empty());
 }
+
+/// The message type decides where a claim lives, even if the stream has no row for its type.
+#[test]
+fn a_claim_of_a_stream_is_found_with_the_instance_of_another_sequence() {
+    let mut session = Session::new(&Database::new());
+    session.run(
+        "SELECT inbox_declare_sequence('order'), inbox_declare_sequence('account', ordering => 'position');
+         SELECT inbox_receive('account', 'm', 'c', \"position\" => 1)",
+    );
+    let claim = "SELECT inbox_claim('account', 'm', inbox_sequence('order', 'c'))";
+    assert!(!session.value::<bool>(claim, &[]));
+}

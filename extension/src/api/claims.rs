@@ -11,7 +11,7 @@ use crate::base::nowait::with_lock_timeout;
 use crate::base::spi::{Db, Statement, value};
 use crate::base::{Fast, Script, UseSql, require};
 use crate::claims::store::{self, Sequenced};
-use crate::ordering::declared::{Ordering, Sequence, read_type};
+use crate::ordering::declared::{Ordering, Sequence, may_belong_elsewhere};
 use crate::ordering::instances::sequence_of;
 use crate::ordering::records::Records;
 use crate::statistics::{self, Counter, Kind, Wait};
@@ -51,7 +51,7 @@ fn fast_sequenced(db: &Db, message_type: &str, id: &str, instance: i64) -> Fast<
     if db.script() >= Script::V5 {
         let sequence = Sequence::read(db, &name)?;
         require(sequence.ordering == Ordering::Conditions && !sequence.has_sql_rules)?;
-        require(read_type(db, message_type)?.is_none_or(|(owner, _)| owner == name))?;
+        require(!may_belong_elsewhere(db, message_type, &name)?)?;
     }
     let (claims, records) = (Sequenced::open(db)?, Records::open(db)?);
     let is_claimed = claims.claim(message_type, id, instance);

@@ -65,9 +65,17 @@ impl Sequence {
 }
 
 /// Returns the sequence and the predecessors of a message type, if it is declared.
-pub fn read_type(db: &Db, message_type: &str) -> Fast<Option<(String, Vec<String>)>> {
+fn read_type(db: &Db, message_type: &str) -> Fast<Option<(String, Vec<String>)>> {
     let read = |row: &Row| Some((row.get(c"sequence_name")?, row.get(c"predecessors")?));
     Ok(Table::open(db, &MESSAGE_TYPES)?.read(BY_KEY, [Key::Text(message_type)], read))
+}
+
+/// Whether a message type may belong to another sequence than this one. A stream without types has its name as its type.
+pub fn may_belong_elsewhere(db: &Db, message_type: &str, sequence: &str) -> Fast<bool> {
+    Ok(match read_type(db, message_type)? {
+        Some((owner, _)) => owner != sequence,
+        None => Table::open(db, &SEQUENCES)?.contains(BY_KEY, [Key::Text(message_type)]),
+    })
 }
 
 /// What is declared for a message type.
