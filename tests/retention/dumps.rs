@@ -4,7 +4,7 @@ use inbox_test_support::{
     Database, cluster,
     dump::{BALLAST, SlowDump},
     retention::{housekeep, rotate},
-    start_cluster, wait_for,
+    wait_for,
 };
 use throwaway_cluster::Cluster;
 
@@ -38,10 +38,15 @@ fn g13_a_slow_dump_is_complete() {
 
 #[test]
 fn g13_a_dump_neither_fails_nor_holds_back_tables_that_it_does_not_need() {
-    // An old transaction in another database would make the snapshot of the dump look older.
-    let cluster = start_cluster();
-    let database = Database::on(&cluster);
-    database.execute("CREATE ROLE backup IN ROLE pg_read_all_data");
+    // A transaction of another test, or of autovacuum, would make the snapshot of the dump look older.
+    let cluster = Cluster::builder()
+        .fsync(false)
+        .setting("autovacuum", "off")
+        .start()
+        .unwrap();
+    let database = Database::bare_on(&cluster);
+    database
+        .execute("CREATE EXTENSION sequential_inbox; CREATE ROLE backup IN ROLE pg_read_all_data");
     let mut inbox = filled(&database);
     inbox.claim(400);
     for is_obsolete in [IS_PACKED, IS_MERGED] {
@@ -109,6 +114,7 @@ fn g13_a_dump_from_a_standby_is_complete_or_fails() {
     wait_for("feedback", || {
         inbox.is("SELECT count(backend_xmin) + (SELECT count(xmin) FROM pg_replication_slots) > 0 FROM pg_stat_replication").then_some(())
     });
+    catch_up(&database, &standby);
     let dump = SlowDump::start(&standby, &database, &[]);
     let dumped = inbox.messages;
     inbox.claim(400);
