@@ -2188,21 +2188,24 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbo
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     row_count bigint := (SELECT count(*) FROM @extschema@._inbox_plain_claim c WHERE c.place < 3);
-    searches  text;
 BEGIN
-    SELECT string_agg(format('SELECT h.*, %s AS generation FROM hashed h WHERE ', r.generation) || format(
-        CASE WHEN r.claims < 20 * row_count
-            THEN 'h.hash IN (SELECT substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) FROM @extschema@.inbox_packed_%s p)'
-            ELSE 'position(h.hash IN @extschema@._inbox_read_page(%s, @extschema@._inbox_page(h.hash, %s))) > 0'
-        END, r.id, r.pages), ' UNION ALL ')
-    INTO searches FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY';
-    RETURN QUERY EXECUTE format($query$
+    RETURN QUERY
         WITH hashed AS MATERIALIZED (
-            SELECT c.consumer, c.message_id, @extschema@._inbox_hash($1, c.consumer, c.message_id) AS hash
-            FROM @extschema@._inbox_plain_claim c WHERE c.place NOT IN ($2, 3))
-        SELECT DISTINCT f.consumer, f.message_id FROM (%s) AS f
-        WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation)
-        $query$, searches) USING ring.salt, ((ring.generation + 1) % 3)::integer;
+            SELECT c.consumer, c.message_id, @extschema@._inbox_hash(ring.salt, c.consumer, c.message_id) AS hash
+            FROM @extschema@._inbox_plain_claim c WHERE c.place NOT IN ((ring.generation + 1) % 3, 3)),
+        run AS MATERIALIZED (     -- the table of an expired one may be emptied meanwhile
+            SELECT r.*, r.claims < 20 * row_count AS is_small FROM @extschema@.inbox_claim_run r
+            WHERE r.state = 'READY' AND NOT @extschema@._inbox_has_expired(r.claimed_to)),
+        packed AS (
+            SELECT p.generation, substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) AS hash
+            FROM (SELECT r.generation, @extschema@._inbox_read_page(r.id, generate_series(0, r.pages - 1)) AS hashes FROM run r WHERE r.is_small) AS p)
+        SELECT DISTINCT f.consumer, f.message_id
+        FROM (
+            SELECT h.*, p.generation FROM hashed h JOIN packed p ON p.hash = h.hash
+            UNION ALL
+            SELECT h.*, r.generation FROM hashed h CROSS JOIN run r
+            WHERE NOT r.is_small AND position(h.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(h.hash, r.pages))) > 0) AS f
+        WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
 END $$;
 
 -- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one snapshot, which

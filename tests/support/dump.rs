@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader, Read},
+    io::{self, BufRead, BufReader, Read},
     process::{Child, ChildStdout, Stdio},
 };
 
@@ -44,13 +44,13 @@ impl SlowDump {
     /// Lets the dump finish, and restores it into a new database. Returns the error output if `pg_dump` fails.
     pub fn restore(mut self, cluster: &Cluster) -> Result<Database, String> {
         self.output.read_to_string(&mut self.script).unwrap();
-        let end = self.process.wait_with_output().unwrap();
-        if !end.status.success() {
-            return Err(String::from_utf8_lossy(&end.stderr).into_owned());
+        let errors = io::read_to_string(self.process.stderr.take().unwrap()).unwrap();
+        if !self.process.wait().unwrap().success() {
+            return Err(errors);
         }
         let copy = Database::bare_on(cluster);
         let file = cluster.socket_dir().join(copy.name());
-        fs::write(&file, self.script).unwrap();
+        fs::write(&file, &self.script).unwrap();
         let options = [
             "-Xq",
             "-vON_ERROR_STOP=1",
@@ -61,5 +61,13 @@ impl SlowDump {
         cluster.run("psql", options).unwrap();
         fs::remove_file(file).unwrap();
         Ok(copy)
+    }
+}
+
+impl Drop for SlowDump {
+    fn drop(&mut self) {
+        // It has usually ended already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }

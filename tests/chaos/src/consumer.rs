@@ -1,8 +1,9 @@
 //! The consumer process. It keeps its connection to the broker while the database is down, because a
 //! lost connection counts as a delivery of all prefetched messages.
 
-use std::{env, time::Duration};
+use std::{env, future::pending, time::Duration};
 
+use clap::ValueEnum;
 use deadpool_postgres::{Manager, Pool};
 use futures_util::StreamExt;
 use lapin::{
@@ -12,7 +13,7 @@ use lapin::{
     types::FieldTable,
 };
 use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message};
-use tokio::time::{interval, sleep};
+use tokio::time::sleep;
 use tokio_postgres::{
     NoTls, Transaction,
     types::{ToSql, Type},
@@ -21,104 +22,158 @@ use tokio_postgres::{
 /// The pause after an error of the database.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How many messages of a stream are processed in one transaction, if so many have arrived.
+/// How many messages are processed in one transaction, if so many have arrived.
 const BATCH: u16 = 10;
 
+/// Which functions of the inbox a consumer uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Style {
+    /// `inbox_claim` or `inbox_receive`, their batches, and `inbox_fail`.
+    Receive,
+    /// `inbox_take`, its batch, and `inbox_record_failure`.
+    Take,
+    /// `inbox_put_batch`, and a worker that polls.
+    Put,
+}
+
+/// A consumer and its connections. Without a style, it bypasses the inbox.
+struct Service {
+    style: Option<Style>,
+    consumer: Consumer,
+    pool: Pool,
+}
+
 /// Processes the messages of a queue. Prints the id of each delivery.
-pub async fn consume(queue: &str, without_inbox: bool) -> Result<(), HandlerError> {
-    let pool = Pool::builder(Manager::new(env::var("DATABASE")?.parse()?, NoTls)).build()?;
-    let broker = Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;
-    let channel = broker.create_channel().await?;
-    let (prefetched, at_most) = if queue.starts_with("customer") {
-        (3 * BATCH, BATCH)
-    } else {
-        (10, 1)
+pub async fn consume(queue: &str, style: Option<Style>) -> Result<(), HandlerError> {
+    // The customers have several queues.
+    let consumer = match (style, queue.trim_end_matches(char::is_numeric)) {
+        (Some(Style::Receive), "plain") => Consumer::plain(queue),
+        (Some(Style::Receive), name) => Consumer::sequence(name),
+        (_, name) => Consumer::new(name),
     };
-    channel
-        .basic_qos(prefetched, BasicQosOptions::default())
-        .await?;
-    let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
-    let mut deliveries = channel
-        .basic_consume(queue.into(), "".into(), options, arguments)
-        .await?
-        .ready_chunks(at_most.into());
-
-    let consumer = match queue {
-        "plain" => Consumer::plain(queue),
-        // The customers have several queues.
-        _ => Consumer::sequence(queue.trim_end_matches(char::is_numeric)),
+    let service = Service {
+        style,
+        consumer: consumer
+            .give_up_after(3)
+            .retry_after(PAUSE)
+            .poll_interval(5 * PAUSE)
+            .lease(Duration::from_secs(2)),
+        pool: Pool::builder(Manager::new(env::var("DATABASE")?.parse()?, NoTls)).build()?,
     };
-    let consumer = consumer
-        .give_up_after(3)
-        .retry_after(Duration::from_millis(100));
-    let consumer = (!without_inbox).then_some(consumer);
-    let mut sweeps = interval(Duration::from_millis(500));
-    loop {
-        tokio::select! {
-            _ = sweeps.tick() => {
-                if let Err(error) = sweep(consumer.as_ref(), &pool).await {
-                    eprintln!("{queue}: sweep: {error}");
-                }
-            }
-            batch = deliveries.next() => {
-                let batch: Result<Vec<Delivery>, _> = batch.ok_or("the queue was deleted")?.into_iter().collect();
-                let batch = batch?;
-                let mut messages = batch.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-                for message in &messages {
-                    println!("{}", message.id);
-                }
-                while !messages.is_empty() {
-                    if let Err(error) = process(consumer.as_ref(), &pool, &mut messages).await {
-                        eprintln!("{}: {error}", messages[0].id);
-                        sleep(PAUSE).await;
-                    }
-                }
-                if let Some(last) = batch.last() {
-                    last.ack(BasicAckOptions { multiple: true }).await?;
-                }
-            }
-        }
+    tokio::select! {
+        result = service.read_queue(queue) => result,
+        result = service.process_stored() => result,
     }
 }
 
-async fn sweep(consumer: Option<&Consumer>, pool: &Pool) -> Result<(), HandlerError> {
-    if let Some(consumer) = consumer {
-        consumer.sweep(&mut pool.get().await?, handle).await?;
+impl Service {
+    async fn read_queue(&self, queue: &str) -> Result<(), HandlerError> {
+        let broker =
+            Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;
+        let channel = broker.create_channel().await?;
+        let prefetched = if queue.starts_with("customer") {
+            3 * BATCH
+        } else {
+            BATCH
+        };
+        channel
+            .basic_qos(prefetched, BasicQosOptions::default())
+            .await?;
+        let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
+        let mut deliveries = channel
+            .basic_consume(queue.into(), "".into(), options, arguments)
+            .await?
+            .ready_chunks(BATCH.into());
+        while let Some(batch) = deliveries.next().await {
+            let batch: Vec<Delivery> = batch.into_iter().collect::<Result<_, _>>()?;
+            let at_once = if fastrand::u8(..3) == 0 { 1 } else { BATCH };
+            for part in batch.chunks(at_once.into()) {
+                self.deliver(part).await?;
+            }
+        }
+        Err("the queue was deleted".into())
     }
-    Ok(())
-}
 
-/// Processes messages, with or without the inbox. Keeps those that must be processed again.
-async fn process(
-    consumer: Option<&Consumer>,
-    pool: &Pool,
-    messages: &mut Vec<Message<'_>>,
-) -> Result<(), HandlerError> {
-    let mut client = pool.get().await?;
-    let Some(consumer) = consumer else {
-        let transaction = client.transaction().await?;
-        for message in &*messages {
-            // A failure does not matter here.
-            let _ = handle(&transaction, message).await;
+    /// Tries until the messages are processed or stored, and acknowledges them.
+    async fn deliver(&self, batch: &[Delivery]) -> Result<(), HandlerError> {
+        let mut messages = batch.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        for message in &messages {
+            println!("{}", message.id);
         }
-        transaction.commit().await?;
-        messages.clear();
-        return Ok(());
-    };
-    let results = match &messages[..] {
-        [message] => vec![consumer.process(&mut client, message, handle).await],
-        all => consumer.process_batch(&mut client, all, handle_all).await,
-    };
-    let mut results = results.into_iter();
-    let mut first_error = None;
-    messages.retain(|_| match results.next() {
-        Some(Err(error)) if !error.is_stored() => {
-            first_error.get_or_insert(error);
-            true
+        while !messages.is_empty() {
+            if let Err(error) = self.process(&mut messages).await {
+                eprintln!("{}: {error}", messages[0].id);
+                sleep(PAUSE).await;
+            }
         }
-        _ => false,
-    });
-    first_error.map_or(Ok(()), |error| Err(error.into()))
+        if let Some(last) = batch.last() {
+            last.ack(BasicAckOptions { multiple: true }).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the messages that must be processed again.
+    async fn process(&self, messages: &mut Vec<Message<'_>>) -> Result<(), HandlerError> {
+        let mut client = self.pool.get().await?;
+        let results = match (self.style, &messages[..]) {
+            (None, all) => {
+                let transaction = client.transaction().await?;
+                for message in all {
+                    // A failure does not matter here.
+                    let _ = handle(&transaction, message).await;
+                }
+                transaction.commit().await?;
+                Vec::new()
+            }
+            (Some(Style::Put), all) => {
+                self.consumer.put_batch(&mut client, all).await?;
+                Vec::new()
+            }
+            (_, [message]) => vec![self.consumer.process(&mut client, message, handle).await],
+            (_, all) => {
+                self.consumer
+                    .process_batch(&mut client, all, handle_all)
+                    .await
+            }
+        };
+        let mut results = results.into_iter();
+        let mut first_error = None;
+        messages.retain(|_| match results.next() {
+            Some(Err(error)) if !error.is_stored() => {
+                first_error.get_or_insert(error);
+                true
+            }
+            _ => false,
+        });
+        first_error.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Processes stored messages for ever.
+    async fn process_stored(&self) -> Result<(), HandlerError> {
+        match self.style {
+            None => pending().await,
+            Some(Style::Put) => {
+                self.consumer.work(|| self.pool.get(), 2, handle).await?;
+                Err("the worker has stopped".into())
+            }
+            Some(_) => loop {
+                if let Err(error) = self.sweep().await {
+                    eprintln!("sweep: {error}");
+                }
+                sleep(5 * PAUSE).await;
+            },
+        }
+    }
+
+    async fn sweep(&self) -> Result<(), HandlerError> {
+        let mut client = self.pool.get().await?;
+        if fastrand::bool() {
+            self.consumer.sweep(&mut client, handle).await?;
+        } else {
+            self.consumer.sweep_batch(&mut client, handle_all).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Returns the message of a delivery. Its id is described at [`Sent`](crate::publisher::Sent).
@@ -128,6 +183,7 @@ fn read(delivery: &Delivery) -> Result<Message<'_>, HandlerError> {
     let (message_type, context) = id.rsplit_once('/').ok_or("not an id")?;
     let message = Message::new(message_type, id, payload).context(context);
     Ok(match message_type.split_once('/') {
+        Some(("plain", _)) => Message::new(message_type, id, payload),
         Some(("accounts", position)) => message.position(position.parse()?),
         Some((queue, _)) if queue.starts_with("customer") => {
             Message::new("customer", id, payload).context(context)
@@ -139,7 +195,11 @@ fn read(delivery: &Delivery) -> Result<Message<'_>, HandlerError> {
 fn handle_all<'t>(tx: &'t Transaction<'t>, messages: &'t [&'t Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
         for message in messages {
-            handle(tx, message).await?;
+            // If the handler does not name the message, the batch is halved.
+            match handle(tx, message).await {
+                Err(error) if fastrand::bool() => return Err(message.failed(error)),
+                result => result?,
+            }
         }
         Ok(())
     })
@@ -159,8 +219,9 @@ fn handle<'t>(tx: &'t Transaction<'t>, message: &'t Message<'_>) -> HandlerFutur
                  SELECT $1, $2, coalesce(array_agg(id), '{}') FROM effect WHERE context = $2"
             }
         };
+        let context = message.id.rsplit('/').next();
         let values: [(&(dyn ToSql + Sync), Type); 2] =
-            [(&message.id, Type::TEXT), (&message.context, Type::TEXT)];
+            [(&message.id, Type::TEXT), (&context, Type::TEXT)];
         tx.query_typed(sql, &values).await?;
         match &*message.payload {
             b"good" => Ok(()),

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod consumer;
+mod keeper;
 mod publisher;
 mod run;
 mod stream;
@@ -38,6 +39,9 @@ struct Options {
     /// Runs one of the consumers. The test starts itself with this option.
     #[arg(long, hide = true)]
     queue: Option<String>,
+    /// Which functions that consumer uses. Without it, the consumer has no inbox.
+    #[arg(long, hide = true)]
+    style: Option<consumer::Style>,
 }
 
 fn main() -> ExitCode {
@@ -47,7 +51,7 @@ fn main() -> ExitCode {
         (None, None) => run::run(&options, runtime),
         (None, Some(messages)) => stream::run(&options, messages, runtime),
         (Some(queue), _) => {
-            let result = runtime.block_on(consumer::consume(queue, options.without_inbox));
+            let result = runtime.block_on(consumer::consume(queue, options.style));
             result
                 .map_err(|error| eprintln!("{queue}: {error}"))
                 .is_ok()

@@ -24,6 +24,7 @@ use tokio::runtime::Runtime;
 
 use crate::{
     Options,
+    keeper::Keeper,
     publisher::{QUEUES, look, publish},
 };
 
@@ -69,6 +70,7 @@ pub struct Run {
     pub runtime: Runtime,
     queues: &'static [&'static str],
     consumers: Vec<Child>,
+    starts: Vec<usize>,
     /// The output of the consumers: a line for each delivery, and their errors.
     deliveries: File,
     errors: File,
@@ -78,7 +80,8 @@ pub struct Run {
     proxy: Proxy,
     pub broker: Broker,
     pub database: Database,
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
+    keeper: Keeper,
 }
 
 impl Run {
@@ -89,7 +92,7 @@ impl Run {
         queues: &'static [&'static str],
         setup: &str,
     ) -> Self {
-        let cluster = start_cluster();
+        let cluster = Arc::new(start_cluster());
         let database = Database::on(&cluster);
         database.execute(setup);
         let broker = Broker::start().unwrap();
@@ -103,12 +106,14 @@ impl Run {
             runtime,
             queues,
             consumers: Vec::new(),
+            starts: vec![0; options.consumers as usize],
             deliveries: tempfile::tempfile().unwrap(),
             errors: tempfile::tempfile().unwrap(),
             kills: BTreeMap::new(),
             cut,
             proxy: Proxy::start(server, move || next_cut.lock().unwrap().take()).unwrap(),
             broker,
+            keeper: Keeper::start(cluster.clone(), database.clone()),
             database,
             cluster,
         };
@@ -119,12 +124,16 @@ impl Run {
         run
     }
 
-    fn start_consumer(&self, place: usize) -> Child {
+    /// The consumers of a queue begin with different styles, and change them with each start, as in a rolling deployment.
+    fn start_consumer(&mut self, place: usize) -> Child {
+        self.starts[place] += 1;
+        let turn = place + place / self.queues.len() + self.starts[place];
+        let style = ["--style=receive", "--style=take", "--style=put"][turn % 3];
         let (port, name) = (self.proxy.address().port(), self.database.name());
         let database = format!("host=127.0.0.1 port={port} user=postgres dbname={name}");
         Command::new(env::current_exe().unwrap())
             .args(["--queue", self.queues[place % self.queues.len()]])
-            .args(self.without_inbox.then_some("--without-inbox"))
+            .args((!self.without_inbox).then_some(style))
             .env("DATABASE", database)
             .env("BROKER", self.broker.amqp_url())
             .stdout(self.deliveries.try_clone().unwrap())
@@ -164,7 +173,7 @@ impl Run {
             (_, 0) => {
                 self.database.execute(
                     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-                     WHERE datname = current_database() AND pid <> pg_backend_pid()
+                     WHERE datname = current_database() AND pid <> pg_backend_pid() AND application_name <> 'pg_dump'
                      ORDER BY xact_start IS NULL, random() LIMIT 1",
                 );
                 "session"
@@ -202,7 +211,7 @@ impl Run {
             self.restart_consumers();
             // A message can also have been given up because its consumers were killed too often.
             self.database.execute(
-                "SELECT CASE WHEN last_error LIKE '%ended in the handler' THEN inbox_retry(id) ELSE inbox_skip(id) END
+                "SELECT CASE WHEN last_error LIKE 'the lease expired%' THEN inbox_retry(id) ELSE inbox_skip(id) END
                  FROM inbox_dead_letters",
             );
             match self.count_left() {
@@ -244,10 +253,17 @@ impl Run {
 
     /// Prints the figures and the violations. Returns whether there are none.
     pub fn report(mut self, messages: usize) -> bool {
-        let violations: Vec<String> = self.database.value(
+        let findings = self.keeper.finish();
+        let mut violations: Vec<String> = self.database.value(
             "SELECT coalesce(array_agg(v), '{}') FROM (
                  SELECT format('VIOLATED %s times: %s, for example %s', count(*), problem, min(example)) AS v
                  FROM violation GROUP BY problem) AS v",
+        );
+        violations.extend(findings.violations);
+        let rotations: i64 = self.database.value("SELECT rotations FROM inbox_settings");
+        println!(
+            "{rotations} rotations, {} slow dumps restored",
+            findings.restored
         );
         let deliveries = read(&mut self.deliveries).lines().count();
         println!(

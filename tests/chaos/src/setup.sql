@@ -14,6 +14,12 @@ CREATE TABLE effect (id text NOT NULL, context text NOT NULL, seen text[] NOT NU
 CREATE INDEX ON effect (id);
 CREATE INDEX ON effect (context);
 
+CREATE VIEW unclaimed AS
+SELECT e.id FROM effect e
+WHERE NOT EXISTS (
+    SELECT FROM inbox_lookup(CASE WHEN e.id LIKE 'plain/%' THEN 'plain' ELSE substring(e.id FROM '^[a-z]+/[0-9]+') END, e.id) AS k
+    WHERE k.state IN ('CLAIMED', 'PROCESSED'));
+
 CREATE VIEW violation AS
 SELECT
     CASE

@@ -9,6 +9,9 @@ CREATE INDEX ON step (customer);
 CREATE TABLE gate (is_open boolean NOT NULL);
 INSERT INTO gate VALUES (false);
 
+CREATE VIEW unclaimed AS
+SELECT s.id FROM step s WHERE NOT EXISTS (SELECT FROM inbox_lookup('customer', s.id) AS k WHERE k.state IN ('CLAIMED', 'PROCESSED'));
+
 CREATE VIEW violation AS
 SELECT 'more than one effect' AS problem, id AS example FROM step GROUP BY id HAVING count(*) > 1
 UNION ALL

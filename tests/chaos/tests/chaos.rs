@@ -32,6 +32,7 @@ fn the_check_finds_violations_without_the_inbox() {
     for problem in [
         "more than one effect",
         "an effect without a claim",
+        "a dump has an effect without its claim",
         "out of order",
     ] {
         assert!(text.contains(problem), "not found: {problem}");
