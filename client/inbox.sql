@@ -169,7 +169,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_check_content(bytea, bytea, jsonb)',
         '_inbox_check_count(text, integer)',
         '_inbox_check_delay(text, interval)',
-        '_inbox_check_duplicate(sequence_type, text, sequenced_message)',
+        '_inbox_check_duplicate(sequence_type, text, sequenced_message, boolean)',
         '_inbox_check_key(text, text, text, text)',
         '_inbox_check_limit(text, bigint, bigint, text)',
         '_inbox_check_parallel(text, anyarray, integer)',
@@ -185,6 +185,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_claim_delivery(sequence_type, bigint, text, text[], text)',
         '_inbox_claim_in_turn(bigint, text)',
         '_inbox_claim_names(sequence_type, text, text, text)',
+        '_inbox_claim_out_of_line(sequence_type, text, text, bigint)',
         '_inbox_claim_plain(text, text)',
         '_inbox_claim_sequenced(text, text, bigint)',
         '_inbox_claim_sorted(text, text[])',
@@ -196,7 +197,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_closed_retention(sequence_type)',
         '_inbox_completed_by_batch(sequence_type, bigint[])',
         '_inbox_condition_holds(jsonb, jsonb)',
-        '_inbox_conditions_are_complete(sequence_type, bigint)',
+        '_inbox_conditions_are_complete(sequence_type, bigint, boolean)',
         '_inbox_conditions_blocker(sequence_type, bigint, text, text)',
         '_inbox_conditions_completed(sequence_type, bigint[])',
         '_inbox_conditions_have_line(sequence_type)',
@@ -250,10 +251,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_insert_claims(sequence_type, text[], text[], bigint[], integer[], text[])',
         '_inbox_insert_plain_claim(text, text)',
         '_inbox_insert_plain_claims(text, text[])',
+        '_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)',
         '_inbox_instance_expiry(sequence_type)',
         '_inbox_is_claimed(sequence_type, text, text)',
         '_inbox_is_claimed_as(text[], text)',
-        '_inbox_is_complete(sequence_type, bigint)',
+        '_inbox_is_complete(sequence_type, bigint, boolean)',
         '_inbox_is_full(inbox_claim_ring)',
         '_inbox_is_guarded()',
         '_inbox_is_own_claim(sequence_type, text, text, bigint)',
@@ -312,6 +314,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
         '_inbox_position_plan(sequence_type, bigint[], text[], bigint[], integer[], boolean)',
         '_inbox_position_releasable(sequence_instance)',
+        '_inbox_position_save_start(sequence_type, sequence_instance)',
         '_inbox_position_start(sequence_type, sequence_instance, bigint)',
         '_inbox_position_waits_for(bigint)',
         '_inbox_processed_types(bigint, text[])',
@@ -330,7 +333,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_read_worker_status()',
         '_inbox_ready_runs()',
         '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
-        '_inbox_receive_message(sequenced_message, text)',
+        '_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)',
         '_inbox_releasable(sequence_type, sequence_instance, boolean)',
         '_inbox_release_after_runs(sequence_type, bigint[])',
         '_inbox_release_successors(sequence_type, sequence_instance, bigint)',
@@ -349,7 +352,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_ring_tables()',
         '_inbox_rows_in_runs(inbox_claim_ring)',
         '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[], jsonb[])',
-        '_inbox_screen(sequence_type, text, text, sequenced_message, boolean)',
+        '_inbox_save_instance(sequence_type, sequence_instance)',
+        '_inbox_screen(sequence_type, text, text, sequenced_message, text)',
         '_inbox_sequence_of(text)',
         '_inbox_set_lock_timeout(text)',
         '_inbox_settle(sequence_type, sequence_instance)',
@@ -635,6 +639,7 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
 --     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
 --     its FOUND is wrong.
@@ -831,7 +836,7 @@ CREATE INDEX IF NOT EXISTS sequenced_message_due
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
     ON @extschema@.sequenced_message (sequence_instance_id) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
-    ON @extschema@.sequenced_message ((invalid ->> 'consumer'), (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
       AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
@@ -1521,16 +1526,20 @@ END $$;
 -- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
+DECLARE
+    has_row  boolean;
+    has_runs boolean;
 BEGIN
-    PERFORM @extschema@._inbox_enter_ring();
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_enter_ring();
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back after the snapshot
     END IF;
     -- Citus cannot combine a table with a function that reads others.
-    IF EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key) THEN
-        RETURN true;
-    END IF;
-    RETURN @extschema@._inbox_is_packed(type, key);
+    SELECT EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key),
+        EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0)
+    INTO has_row, has_runs;
+    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL AND @extschema@._inbox_is_packed(type, key);
 END $$;
 
 -- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
@@ -2273,10 +2282,11 @@ END $$;
 
 -- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
-LANGUAGE sql IMMUTABLE RETURN CASE
+LANGUAGE sql IMMUTABLE AS $$
+SELECT CASE
     WHEN (declared).name IS NULL THEN type
     WHEN (declared).ordering <> 'conditions' OR (declared).was_stream THEN @extschema@._inbox_stream_name(type)
-END;
+END $$;
 
 -- A position stream remembers ids for the longer of its retention and claim_retention.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
@@ -2326,18 +2336,14 @@ BEGIN
     RETURN false;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
--- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
     processed timestamptz := CASE purpose WHEN 'processed' THEN clock_timestamp() END;
 BEGIN
-    IF declared.name IS NULL THEN
-        RETURN @extschema@._inbox_insert_plain_claim(type, key);
-    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
+    IF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         -- This raises 40001 if the claim was given back after the snapshot.
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
@@ -2352,6 +2358,15 @@ BEGIN
     VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key, instance, processed)
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
+END $$;
+
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
+-- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+RETURNS boolean
+LANGUAGE sql AS $$
+SELECT CASE
+    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key) ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
 -- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as "failures". The ring
@@ -2799,9 +2814,9 @@ END $$;
 
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE
-RETURN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
-    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true);
+LANGUAGE sql IMMUTABLE AS $$
+SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
+    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 
 -- Returns the sequence of a message type, or NULL if the type is not declared.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS text
@@ -2834,7 +2849,7 @@ END $$;
 
 -- While a sequence is only recorded, no message waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_recording(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql RETURN coalesce((declared).recording_until > clock_timestamp(), false);
+LANGUAGE sql AS $$ SELECT coalesce((declared).recording_until > clock_timestamp(), false) $$;
 -- Sequence instances: finding, locking and reopening them.
 
 -- Raises 23503, or 22004 for a NULL.
@@ -2892,13 +2907,14 @@ END $$;
 
 -- Returns the retain_until of an instance that is opened now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
-LANGUAGE sql RETURN CASE
+LANGUAGE sql AS $$
+SELECT CASE
     WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity' ELSE clock_timestamp() + (declared).retention
-END;
+END $$;
 
 -- Returns the next_position of a new instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
-LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'position' THEN 1 END;
+LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
 -- Locks the instance of a context, and creates it if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text) RETURNS @extschema@.sequence_instance
@@ -3013,7 +3029,8 @@ END $$;
 
 -- Returns a stored message without its content, which then need not be written again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
-LANGUAGE sql RETURN @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL);
+LANGUAGE sql AS $$
+SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL) $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -3285,7 +3302,7 @@ END $$;
 
 -- With the option keepOrder, a failed message holds back others for as long as it is stored.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN 'keepOrder' = ANY ((declared).options);
+LANGUAGE sql IMMUTABLE AS $$ SELECT 'keepOrder' = ANY ((declared).options) $$;
 
 -- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(declared @extschema@.sequence_type, instance bigint, type text) RETURNS bigint
@@ -3316,7 +3333,7 @@ BEGIN
     IF missing IS NOT NULL THEN
         RETURN 'waits for ' || array_to_string(missing, ', ');
     END IF;
-    first := @extschema@._inbox_first_of_type(declared, instance, type);
+    first := CASE WHEN @extschema@._inbox_conditions_have_line(declared) THEN @extschema@._inbox_first_of_type(declared, instance, type) END;
     IF first IS NOT NULL AND (first >= (@extschema@._inbox_find_message(type, key, false)).id) IS NOT TRUE THEN
         RETURN 'waits for an earlier message of its type';
     END IF;
@@ -3350,11 +3367,20 @@ BEGIN
 END $$;
 
 -- An instance is complete when all its required types have passed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN declared.messages <> '[]' AND @extschema@._inbox_may_be_complete(instance, declared.name) AND NOT @extschema@._inbox_has_unfinished(instance)
-        AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+    IF declared.messages = '[]' OR NOT @extschema@._inbox_may_be_complete(instance, declared.name) THEN
+        RETURN false;
+    ELSIF has_stored THEN
+        RETURN NOT @extschema@._inbox_has_unfinished(instance) AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+    END IF;
+    FOR i IN REVERSE cardinality(declared.required_types) .. 1 LOOP     -- the last ones are usually missing
+        IF @extschema@._inbox_processed_types(instance, declared.required_types[i:i]) = '{}' THEN
+            RETURN false;
+        END IF;
+    END LOOP;
+    RETURN true;
 END $$;
 
 -- Returns what the waiting messages of these types wait for.
@@ -3454,7 +3480,8 @@ LANGUAGE sql IMMUTABLE RETURN (
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees.
+-- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to be a duplicate, so
+-- this does not save the start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
@@ -3464,10 +3491,19 @@ BEGIN
         WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
         LIMIT 1;
         IF NOT FOUND THEN
-            UPDATE @extschema@.sequence_instance i SET next_position = place WHERE i.id = instance.id RETURNING i.* INTO instance;
+            instance.next_position := place;
         END IF;
     END IF;
     RETURN instance;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF 'startAnywhere' = ANY (declared.options) THEN
+        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position
+        WHERE i.id = instance.id AND i.next_position < instance.next_position;
+    END IF;
 END $$;
 
 -- Returns why a message cannot have its position, or NULL if it can.
@@ -3509,6 +3545,7 @@ BEGIN
     END IF;
     PERFORM @extschema@._inbox_check_position(instance.name, place);
     instance := @extschema@._inbox_position_start(declared, instance, place);
+    PERFORM @extschema@._inbox_position_save_start(declared, instance);
     IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place) IS NOT NULL THEN
         rejected_because := 'position_taken';
     END IF;
@@ -3685,9 +3722,10 @@ END $$;
 
 -- Returns why a message has to wait, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint) RETURNS text
-LANGUAGE sql RETURN CASE
+LANGUAGE sql AS $$
+SELECT CASE
     WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place THEN 'waits for an earlier message of its context'
-END;
+END $$;
 
 -- Returns the first message in line, if it waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
@@ -3703,7 +3741,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN NOT @extschema@._inbox_stores(instance) OR @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
+    RETURN @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
 END $$;
 
 -- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.
@@ -3782,11 +3820,12 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'position';
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
 
 -- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared);
+LANGUAGE sql IMMUTABLE AS $$
+SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
 -- Prepares a locked instance for a message that will be stored in it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
@@ -3832,6 +3871,10 @@ BEGIN
         decision := 'buffered';
     END IF;
 END $$;
+
+-- Saves what _inbox_decide() has changed in an instance, if the message may run but is stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_position_save_start(declared, instance) $$;
 
 -- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the decision duplicate.
 -- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
@@ -3927,29 +3970,33 @@ END $$;
 
 -- Which waiting messages are released.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean) RETURNS bigint[]
-LANGUAGE sql RETURN CASE (declared).ordering
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering
     WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
     WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
-END;
+END $$;
 
 -- What inbox_check() says about such a message if it still waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
-LANGUAGE sql IMMUTABLE RETURN 'waits, although ' || CASE (declared).ordering
+LANGUAGE sql IMMUTABLE AS $$
+SELECT 'waits, although ' || CASE (declared).ordering
     WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed' WHEN 'position' THEN 'it is next'
-END;
+END $$;
 
--- Whether an instance is complete.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
-LANGUAGE sql RETURN CASE (declared).ordering
-    WHEN 'arrival' THEN @extschema@._inbox_arrival_is_complete(declared, instance)
-    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance)
+-- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true) RETURNS boolean
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering
+    WHEN 'arrival' THEN NOT has_stored OR @extschema@._inbox_arrival_is_complete(declared, instance)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance, has_stored)
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
-END;
+END $$;
 
 -- How long a complete instance is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
-LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END;
+LANGUAGE sql IMMUTABLE AS $$
+SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END $$;
 
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the search_path of
 -- its user, so this one sets its own.
@@ -3971,22 +4018,24 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(declared @extsc
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    ready bigint[];
+    has_stored boolean;
+    ready      bigint[];
 BEGIN
     IF instance.id IS NULL THEN
         RETURN false;
     ELSIF declared.ordering = 'position' THEN
         instance := @extschema@._inbox_advance(declared, instance, processed);
     END IF;
-    IF @extschema@._inbox_stores(instance.id, 'WAITING') THEN
+    has_stored := @extschema@._inbox_stores(instance.id);
+    IF has_stored AND @extschema@._inbox_stores(instance.id, 'WAITING') THEN
         ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
         IF ready <> '{}' THEN
             RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
         END IF;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id) THEN
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    RETURN @extschema@._inbox_stores(instance.id, 'READY');
+    RETURN has_stored AND @extschema@._inbox_stores(instance.id, 'READY');
 END $$;
 
 -- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
@@ -4029,7 +4078,7 @@ END $$;
 
 -- Whether a message that need not wait has an instance, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN (declared).ordering <> 'arrival';
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering <> 'arrival' $$;
 
 -- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or READY and WAITING if the
 -- caller "may_store" them. An ordering is free to plan none.
@@ -4052,7 +4101,8 @@ END $$;
 
 -- Which instances such a plan has completed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
-LANGUAGE sql RETURN CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END;
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
 -- Releases what waited for a message that has left this instance. The library calls this, too.
@@ -4091,6 +4141,8 @@ BEGIN
             PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
         ELSIF decision = 'buffered' THEN
             instance := @extschema@._inbox_reopen(declared, instance);
+        ELSE
+            PERFORM @extschema@._inbox_save_instance(declared, instance);
         END IF;
         stored := @extschema@._inbox_store_message(message);
         released := @extschema@._inbox_stores(instance.id, 'READY');
@@ -4670,6 +4722,29 @@ BEGIN
     RETURN false;
 END $$;
 
+-- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before claims: if a failure
+-- is recorded while this waits for the claim, the block gives the claim back, and this begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+BEGIN
+    LOOP
+        BEGIN
+            old := (@extschema@._inbox_lock_instance((@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
+            IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance, 'claimed') THEN
+                RETURN false;
+            END IF;
+            EXIT WHEN old IS NOT DISTINCT FROM (@extschema@._inbox_find_message(type, key, false)).sequence_instance_id;
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+    PERFORM @extschema@._inbox_resolve_failure(type, key, instance), @extschema@._inbox_message_has_passed(old);
+    RETURN true;
+END $$;
+
 -- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
 -- for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
@@ -4679,7 +4754,6 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type;
     sequence text;
-    old      bigint;
 BEGIN
     IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
@@ -4691,18 +4765,12 @@ BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));     -- the type decides where the claim lives
     IF @extschema@._inbox_has_line(declared) THEN
-        PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, NULL, NULL);
+        RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
+    ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
+        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
+        RETURN true;
     END IF;
-    IF NOT @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(message_type, idempotence_id, false)).sequence_instance_id;
-    END IF;
-    PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
-    IF old IS NOT NULL THEN
-        PERFORM @extschema@._inbox_message_has_passed(old);
-    END IF;
-    RETURN true;
+    RETURN false;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
@@ -4781,7 +4849,11 @@ BEGIN
     IF @extschema@._inbox_is_valid_key(type, key) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', type, 'idempotence_id', key);
     END IF;
-    declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+    SELECT s.* INTO declared
+    FROM @extschema@.sequence_type s WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
+    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN     -- the usual case needs one query less
+        declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+    END IF;
     IF declared.name IS NULL THEN
         PERFORM @extschema@._inbox_raise_undeclared('message type', type);
     ELSIF NOT @extschema@._inbox_is_valid_key(type, context) THEN
@@ -4790,38 +4862,21 @@ BEGIN
     RETURN declared;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_message(
-    message @extschema@.sequenced_message, context text,
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
+    type text, key text, context text, payload bytea, message_key bytea, headers jsonb, place bigint,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    declared  @extschema@.sequence_type := @extschema@._inbox_declaration_for(message.message_type, message.idempotence_id, context);
-    verdict   record;
-    duplicate record;
-    accepted  record;
+    old_timeout text;
 BEGIN
-    IF context IS NULL THEN
-        decision := 'direct';
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+    FROM @extschema@.inbox_receive(type, key, context, payload, message_key, headers, place) AS r;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+EXCEPTION
+    WHEN lock_not_available THEN
+        decision := @extschema@._inbox_count('sequence', type, 'in_flight');
         released := false;
-        RETURN;
-    END IF;
-    verdict := @extschema@._inbox_admit(
-        declared, context, message.message_type, message.idempotence_id, @extschema@._inbox_given_position(declared, message.position), true);
-    decision := verdict.decision;
-    IF decision = 'duplicate' THEN
-        duplicate := @extschema@._inbox_describe_duplicate(declared, context, message);
-        reason := duplicate.reason;
-        sequence_instance_id := duplicate.instance;
-        message_id := duplicate.stored;
-        released := duplicate.released;
-    ELSE
-        accepted := @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
-        reason := verdict.reason;
-        sequence_instance_id := (verdict.instance).id;
-        message_id := accepted.stored;
-        released := accepted.released;
-    END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
@@ -4831,24 +4886,36 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message     @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
-    old_timeout text;
+    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
+    declared @extschema@.sequence_type;
+    verdict  record;
+    accepted record;
 BEGIN
-    IF wait THEN
-        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released FROM @extschema@._inbox_receive_message(message, context_id) AS r;
-    ELSE
+    IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
-        BEGIN
-            old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-            SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released FROM @extschema@._inbox_receive_message(message, context_id) AS r;
-            PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-        EXCEPTION
-            WHEN lock_not_available THEN
-                decision := 'in_flight';
-                released := false;
-        END;
+        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+        FROM @extschema@._inbox_receive_nowait(message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+        RETURN;
     END IF;
-    decision := @extschema@._inbox_count('sequence', message_type, decision);
+    declared := @extschema@._inbox_declaration_for(message_type, idempotence_id, context_id);
+    IF context_id IS NULL THEN
+        decision := @extschema@._inbox_count('sequence', message_type, 'direct');
+        released := false;
+        RETURN;
+    END IF;
+
+    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id, @extschema@._inbox_given_position(declared, position), true);
+    IF verdict.decision = 'duplicate' THEN
+        SELECT d.* INTO sequence_instance_id, message_id, reason, released FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
+    ELSE
+        accepted := @extschema@._inbox_accept(
+            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+        reason := verdict.reason;
+        sequence_instance_id := (verdict.instance).id;
+        message_id := accepted.stored;
+        released := accepted.released;
+    END IF;
+    decision := @extschema@._inbox_count('sequence', message_type, verdict.decision);
 END $$;
 -- Handing out stored messages, one for each transaction.
 
@@ -4891,7 +4958,7 @@ BEGIN
             SELECT unnest(consumers)
             UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
             UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
-                WHERE m.invalid ->> 'consumer' = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
+                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
     END IF;
     RETURN ARRAY(
         WITH RECURSIVE type (name) AS (
@@ -5095,10 +5162,10 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM set_config('inbox.take_was_called', 'on', true);
-    IF is_taken AND NOT @extschema@._inbox_is_guarded() THEN
+    IF is_taken AND (current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' OR NOT @extschema@._inbox_is_guarded()) THEN
         EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD FOR SELECT @extschema@._inbox_raise_not_done()';
     END IF;
+    PERFORM set_config('inbox.take_was_called', 'on', true);
     RETURN is_taken;
 END $$;
 
@@ -5197,9 +5264,14 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_n
 LANGUAGE plpgsql AS $$
 DECLARE
     name   text;
+    absent text;
     stored bigint;
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
+        IF @extschema@._inbox_type_of(name) = absent OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key) THEN     -- the usual case, and much cheaper
+            absent := @extschema@._inbox_type_of(name);
+            CONTINUE;
+        END IF;
         SELECT m.id INTO stored
         FROM @extschema@.sequenced_message m
         WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
@@ -5228,7 +5300,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS
 LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
 
 -- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message) RETURNS boolean
+-- Only a position can show that a claim belongs to a different message. Without one, the claim is looked up if the caller "wants_answer".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     other text;
@@ -5240,7 +5314,7 @@ BEGIN
         PERFORM @extschema@._inbox_raise_invalid(
             format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
             'A message type belongs to one sequence at most.', 'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
+    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared)) OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
         RETURN false;
     ELSIF message.position >= 1 THEN
         PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
@@ -5249,9 +5323,9 @@ BEGIN
 END $$;
 
 -- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
--- unless the caller "keeps_invalid" ones: then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
+-- unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, keeps_invalid boolean,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, intent text,
     OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5277,14 +5351,14 @@ BEGIN
         IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE OR NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
             PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id), @extschema@._inbox_check_text('context', context, 1024);
         END IF;
-        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message);
+        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
         has_key := true;
         IF is_new AND NOT is_declared THEN
             PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
         ELSIF is_new AND context IS NOT NULL THEN
             message.position := @extschema@._inbox_given_position(declared, message.position);
         END IF;
-        IF is_new AND keeps_invalid THEN
+        IF is_new AND intent = 'fail' THEN
             PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
         END IF;
     EXCEPTION
@@ -5292,7 +5366,7 @@ BEGIN
             substitute := @extschema@._inbox_substitute_id(context, message);
             stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
             is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
-            IF is_new AND NOT keeps_invalid THEN
+            IF is_new AND intent <> 'fail' THEN
                 RAISE;
             END IF;
             problem := SQLERRM;
@@ -5394,7 +5468,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'take');
     turn     record;
     decision text := 'duplicate';
 BEGIN
@@ -5435,7 +5509,7 @@ COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint
 CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'put');
     busy     bigint;
     decision text := 'duplicate';
 BEGIN
@@ -5548,7 +5622,7 @@ DECLARE
     declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
         declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers);
-    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, true);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, 'fail');
     is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
     turn        record;
     stored      @extschema@.sequenced_message;
@@ -6487,7 +6561,7 @@ BEGIN
         SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
         UNION SELECT sequence WHERE had_no_types
         UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-            WHERE m.invalid ->> 'consumer' = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
     LOOP
         INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
         VALUES (sequence, type, had_no_types AND type = sequence, used_ring)
@@ -6743,13 +6817,19 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql STRICT AS $$
+DECLARE
+    type      text;
+    processed text[] := '{}';
 BEGIN
-    RETURN ARRAY(
-        SELECT t.type FROM unnest(types) AS t (type)
-        WHERE EXISTS (
-            SELECT FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.sequence_instance_id = instance AND c.message_type = t.type AND c.processed_at IS NOT NULL));
+    FOREACH type IN ARRAY types LOOP
+        PERFORM FROM @extschema@._inbox_instance_claim c
+        WHERE c.sequence_instance_id = instance AND c.message_type = type AND c.processed_at IS NOT NULL LIMIT 1;
+        IF FOUND THEN
+            processed := array_append(processed, type);
+        END IF;
+    END LOOP;
+    RETURN processed;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean

@@ -39,6 +39,29 @@ BEGIN
     RETURN false;
 END $$;
 
+-- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before claims: if a failure
+-- is recorded while this waits for the claim, the block gives the claim back, and this begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+BEGIN
+    LOOP
+        BEGIN
+            old := (@extschema@._inbox_lock_instance((@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
+            IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance, 'claimed') THEN
+                RETURN false;
+            END IF;
+            EXIT WHEN old IS NOT DISTINCT FROM (@extschema@._inbox_find_message(type, key, false)).sequence_instance_id;
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+    PERFORM @extschema@._inbox_resolve_failure(type, key, instance), @extschema@._inbox_message_has_passed(old);
+    RETURN true;
+END $$;
+
 -- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
 -- for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
@@ -48,7 +71,6 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type;
     sequence text;
-    old      bigint;
 BEGIN
     IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
@@ -60,18 +82,12 @@ BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));     -- the type decides where the claim lives
     IF @extschema@._inbox_has_line(declared) THEN
-        PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, NULL, NULL);
+        RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
+    ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
+        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
+        RETURN true;
     END IF;
-    IF NOT @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(message_type, idempotence_id, false)).sequence_instance_id;
-    END IF;
-    PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
-    IF old IS NOT NULL THEN
-        PERFORM @extschema@._inbox_message_has_passed(old);
-    END IF;
-    RETURN true;
+    RETURN false;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]

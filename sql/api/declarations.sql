@@ -122,7 +122,7 @@ BEGIN
         SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
         UNION SELECT sequence WHERE had_no_types
         UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-            WHERE m.invalid ->> 'consumer' = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
     LOOP
         INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
         VALUES (sequence, type, had_no_types AND type = sequence, used_ring)

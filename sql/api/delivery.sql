@@ -77,9 +77,14 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_n
 LANGUAGE plpgsql AS $$
 DECLARE
     name   text;
+    absent text;
     stored bigint;
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
+        IF @extschema@._inbox_type_of(name) = absent OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key) THEN     -- the usual case, and much cheaper
+            absent := @extschema@._inbox_type_of(name);
+            CONTINUE;
+        END IF;
         SELECT m.id INTO stored
         FROM @extschema@.sequenced_message m
         WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
@@ -108,7 +113,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS
 LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
 
 -- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message) RETURNS boolean
+-- Only a position can show that a claim belongs to a different message. Without one, the claim is looked up if the caller "wants_answer".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     other text;
@@ -120,7 +127,7 @@ BEGIN
         PERFORM @extschema@._inbox_raise_invalid(
             format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
             'A message type belongs to one sequence at most.', 'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
+    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared)) OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
         RETURN false;
     ELSIF message.position >= 1 THEN
         PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
@@ -129,9 +136,9 @@ BEGIN
 END $$;
 
 -- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
--- unless the caller "keeps_invalid" ones: then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
+-- unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, keeps_invalid boolean,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, intent text,
     OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -157,14 +164,14 @@ BEGIN
         IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE OR NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
             PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id), @extschema@._inbox_check_text('context', context, 1024);
         END IF;
-        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message);
+        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
         has_key := true;
         IF is_new AND NOT is_declared THEN
             PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
         ELSIF is_new AND context IS NOT NULL THEN
             message.position := @extschema@._inbox_given_position(declared, message.position);
         END IF;
-        IF is_new AND keeps_invalid THEN
+        IF is_new AND intent = 'fail' THEN
             PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
         END IF;
     EXCEPTION
@@ -172,7 +179,7 @@ BEGIN
             substitute := @extschema@._inbox_substitute_id(context, message);
             stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
             is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
-            IF is_new AND NOT keeps_invalid THEN
+            IF is_new AND intent <> 'fail' THEN
                 RAISE;
             END IF;
             problem := SQLERRM;

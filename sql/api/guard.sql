@@ -22,10 +22,10 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM set_config('inbox.take_was_called', 'on', true);
-    IF is_taken AND NOT @extschema@._inbox_is_guarded() THEN
+    IF is_taken AND (current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' OR NOT @extschema@._inbox_is_guarded()) THEN
         EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD FOR SELECT @extschema@._inbox_raise_not_done()';
     END IF;
+    PERFORM set_config('inbox.take_was_called', 'on', true);
     RETURN is_taken;
 END $$;
 

@@ -39,7 +39,7 @@ BEGIN
             SELECT unnest(consumers)
             UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
             UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
-                WHERE m.invalid ->> 'consumer' = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
+                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
     END IF;
     RETURN ARRAY(
         WITH RECURSIVE type (name) AS (

@@ -10,7 +10,11 @@ BEGIN
     IF @extschema@._inbox_is_valid_key(type, key) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_key('message_type', type, 'idempotence_id', key);
     END IF;
-    declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+    SELECT s.* INTO declared
+    FROM @extschema@.sequence_type s WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
+    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN     -- the usual case needs one query less
+        declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+    END IF;
     IF declared.name IS NULL THEN
         PERFORM @extschema@._inbox_raise_undeclared('message type', type);
     ELSIF NOT @extschema@._inbox_is_valid_key(type, context) THEN
@@ -19,38 +23,21 @@ BEGIN
     RETURN declared;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_message(
-    message @extschema@.sequenced_message, context text,
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
+    type text, key text, context text, payload bytea, message_key bytea, headers jsonb, place bigint,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    declared  @extschema@.sequence_type := @extschema@._inbox_declaration_for(message.message_type, message.idempotence_id, context);
-    verdict   record;
-    duplicate record;
-    accepted  record;
+    old_timeout text;
 BEGIN
-    IF context IS NULL THEN
-        decision := 'direct';
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+    FROM @extschema@.inbox_receive(type, key, context, payload, message_key, headers, place) AS r;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+EXCEPTION
+    WHEN lock_not_available THEN
+        decision := @extschema@._inbox_count('sequence', type, 'in_flight');
         released := false;
-        RETURN;
-    END IF;
-    verdict := @extschema@._inbox_admit(
-        declared, context, message.message_type, message.idempotence_id, @extschema@._inbox_given_position(declared, message.position), true);
-    decision := verdict.decision;
-    IF decision = 'duplicate' THEN
-        duplicate := @extschema@._inbox_describe_duplicate(declared, context, message);
-        reason := duplicate.reason;
-        sequence_instance_id := duplicate.instance;
-        message_id := duplicate.stored;
-        released := duplicate.released;
-    ELSE
-        accepted := @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
-        reason := verdict.reason;
-        sequence_instance_id := (verdict.instance).id;
-        message_id := accepted.stored;
-        released := accepted.released;
-    END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
@@ -60,22 +47,34 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message     @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
-    old_timeout text;
+    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
+    declared @extschema@.sequence_type;
+    verdict  record;
+    accepted record;
 BEGIN
-    IF wait THEN
-        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released FROM @extschema@._inbox_receive_message(message, context_id) AS r;
-    ELSE
+    IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
-        BEGIN
-            old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-            SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released FROM @extschema@._inbox_receive_message(message, context_id) AS r;
-            PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-        EXCEPTION
-            WHEN lock_not_available THEN
-                decision := 'in_flight';
-                released := false;
-        END;
+        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+        FROM @extschema@._inbox_receive_nowait(message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+        RETURN;
     END IF;
-    decision := @extschema@._inbox_count('sequence', message_type, decision);
+    declared := @extschema@._inbox_declaration_for(message_type, idempotence_id, context_id);
+    IF context_id IS NULL THEN
+        decision := @extschema@._inbox_count('sequence', message_type, 'direct');
+        released := false;
+        RETURN;
+    END IF;
+
+    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id, @extschema@._inbox_given_position(declared, position), true);
+    IF verdict.decision = 'duplicate' THEN
+        SELECT d.* INTO sequence_instance_id, message_id, reason, released FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
+    ELSE
+        accepted := @extschema@._inbox_accept(
+            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+        reason := verdict.reason;
+        sequence_instance_id := (verdict.instance).id;
+        message_id := accepted.stored;
+        released := accepted.released;
+    END IF;
+    decision := @extschema@._inbox_count('sequence', message_type, verdict.decision);
 END $$;

@@ -11,7 +11,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'take');
     turn     record;
     decision text := 'duplicate';
 BEGIN
@@ -52,7 +52,7 @@ COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint
 CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, false);
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'put');
     busy     bigint;
     decision text := 'duplicate';
 BEGIN
@@ -165,7 +165,7 @@ DECLARE
     declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
         declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers);
-    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, true);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, 'fail');
     is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
     turn        record;
     stored      @extschema@.sequenced_message;

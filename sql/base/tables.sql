@@ -29,6 +29,7 @@
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
 --     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
 --     its FOUND is wrong.
@@ -225,7 +226,7 @@ CREATE INDEX IF NOT EXISTS sequenced_message_due
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
     ON @extschema@.sequenced_message (sequence_instance_id) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
-    ON @extschema@.sequenced_message ((invalid ->> 'consumer'), (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
       AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));

@@ -158,16 +158,20 @@ END $$;
 -- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
+DECLARE
+    has_row  boolean;
+    has_runs boolean;
 BEGIN
-    PERFORM @extschema@._inbox_enter_ring();
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_enter_ring();
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back after the snapshot
     END IF;
     -- Citus cannot combine a table with a function that reads others.
-    IF EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key) THEN
-        RETURN true;
-    END IF;
-    RETURN @extschema@._inbox_is_packed(type, key);
+    SELECT EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key),
+        EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0)
+    INTO has_row, has_runs;
+    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL AND @extschema@._inbox_is_packed(type, key);
 END $$;
 
 -- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there

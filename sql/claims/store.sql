@@ -40,10 +40,11 @@ END $$;
 
 -- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
-LANGUAGE sql IMMUTABLE RETURN CASE
+LANGUAGE sql IMMUTABLE AS $$
+SELECT CASE
     WHEN (declared).name IS NULL THEN type
     WHEN (declared).ordering <> 'conditions' OR (declared).was_stream THEN @extschema@._inbox_stream_name(type)
-END;
+END $$;
 
 -- A position stream remembers ids for the longer of its retention and claim_retention.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
@@ -93,18 +94,14 @@ BEGIN
     RETURN false;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
--- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
     processed timestamptz := CASE purpose WHEN 'processed' THEN clock_timestamp() END;
 BEGIN
-    IF declared.name IS NULL THEN
-        RETURN @extschema@._inbox_insert_plain_claim(type, key);
-    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
+    IF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         -- This raises 40001 if the claim was given back after the snapshot.
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
@@ -119,6 +116,15 @@ BEGIN
     VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key, instance, processed)
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
+END $$;
+
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
+-- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+RETURNS boolean
+LANGUAGE sql AS $$
+SELECT CASE
+    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key) ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
 -- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as "failures". The ring

@@ -55,9 +55,10 @@ END $$;
 
 -- Returns why a message has to wait, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint) RETURNS text
-LANGUAGE sql RETURN CASE
+LANGUAGE sql AS $$
+SELECT CASE
     WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place THEN 'waits for an earlier message of its context'
-END;
+END $$;
 
 -- Returns the first message in line, if it waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
@@ -73,7 +74,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN NOT @extschema@._inbox_stores(instance) OR @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
+    RETURN @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
 END $$;
 
 -- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.

@@ -42,7 +42,7 @@ END $$;
 
 -- With the option keepOrder, a failed message holds back others for as long as it is stored.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN 'keepOrder' = ANY ((declared).options);
+LANGUAGE sql IMMUTABLE AS $$ SELECT 'keepOrder' = ANY ((declared).options) $$;
 
 -- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(declared @extschema@.sequence_type, instance bigint, type text) RETURNS bigint
@@ -73,7 +73,7 @@ BEGIN
     IF missing IS NOT NULL THEN
         RETURN 'waits for ' || array_to_string(missing, ', ');
     END IF;
-    first := @extschema@._inbox_first_of_type(declared, instance, type);
+    first := CASE WHEN @extschema@._inbox_conditions_have_line(declared) THEN @extschema@._inbox_first_of_type(declared, instance, type) END;
     IF first IS NOT NULL AND (first >= (@extschema@._inbox_find_message(type, key, false)).id) IS NOT TRUE THEN
         RETURN 'waits for an earlier message of its type';
     END IF;
@@ -107,11 +107,20 @@ BEGIN
 END $$;
 
 -- An instance is complete when all its required types have passed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN declared.messages <> '[]' AND @extschema@._inbox_may_be_complete(instance, declared.name) AND NOT @extschema@._inbox_has_unfinished(instance)
-        AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+    IF declared.messages = '[]' OR NOT @extschema@._inbox_may_be_complete(instance, declared.name) THEN
+        RETURN false;
+    ELSIF has_stored THEN
+        RETURN NOT @extschema@._inbox_has_unfinished(instance) AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+    END IF;
+    FOR i IN REVERSE cardinality(declared.required_types) .. 1 LOOP     -- the last ones are usually missing
+        IF @extschema@._inbox_processed_types(instance, declared.required_types[i:i]) = '{}' THEN
+            RETURN false;
+        END IF;
+    END LOOP;
+    RETURN true;
 END $$;
 
 -- Returns what the waiting messages of these types wait for.

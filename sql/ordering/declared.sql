@@ -33,9 +33,9 @@ END $$;
 
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE
-RETURN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
-    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true);
+LANGUAGE sql IMMUTABLE AS $$
+SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
+    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 
 -- Returns the sequence of a message type, or NULL if the type is not declared.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS text
@@ -68,4 +68,4 @@ END $$;
 
 -- While a sequence is only recorded, no message waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_recording(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql RETURN coalesce((declared).recording_until > clock_timestamp(), false);
+LANGUAGE sql AS $$ SELECT coalesce((declared).recording_until > clock_timestamp(), false) $$;

@@ -13,11 +13,12 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'position';
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
 
 -- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared);
+LANGUAGE sql IMMUTABLE AS $$
+SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
 -- Prepares a locked instance for a message that will be stored in it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
@@ -63,6 +64,10 @@ BEGIN
         decision := 'buffered';
     END IF;
 END $$;
+
+-- Saves what _inbox_decide() has changed in an instance, if the message may run but is stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_position_save_start(declared, instance) $$;
 
 -- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the decision duplicate.
 -- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
@@ -158,29 +163,33 @@ END $$;
 
 -- Which waiting messages are released.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean) RETURNS bigint[]
-LANGUAGE sql RETURN CASE (declared).ordering
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering
     WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
     WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
-END;
+END $$;
 
 -- What inbox_check() says about such a message if it still waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
-LANGUAGE sql IMMUTABLE RETURN 'waits, although ' || CASE (declared).ordering
+LANGUAGE sql IMMUTABLE AS $$
+SELECT 'waits, although ' || CASE (declared).ordering
     WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed' WHEN 'position' THEN 'it is next'
-END;
+END $$;
 
--- Whether an instance is complete.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
-LANGUAGE sql RETURN CASE (declared).ordering
-    WHEN 'arrival' THEN @extschema@._inbox_arrival_is_complete(declared, instance)
-    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance)
+-- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true) RETURNS boolean
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering
+    WHEN 'arrival' THEN NOT has_stored OR @extschema@._inbox_arrival_is_complete(declared, instance)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance, has_stored)
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
-END;
+END $$;
 
 -- How long a complete instance is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
-LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END;
+LANGUAGE sql IMMUTABLE AS $$
+SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END $$;
 
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the search_path of
 -- its user, so this one sets its own.
@@ -202,22 +211,24 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(declared @extsc
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    ready bigint[];
+    has_stored boolean;
+    ready      bigint[];
 BEGIN
     IF instance.id IS NULL THEN
         RETURN false;
     ELSIF declared.ordering = 'position' THEN
         instance := @extschema@._inbox_advance(declared, instance, processed);
     END IF;
-    IF @extschema@._inbox_stores(instance.id, 'WAITING') THEN
+    has_stored := @extschema@._inbox_stores(instance.id);
+    IF has_stored AND @extschema@._inbox_stores(instance.id, 'WAITING') THEN
         ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
         IF ready <> '{}' THEN
             RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
         END IF;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id) THEN
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    RETURN @extschema@._inbox_stores(instance.id, 'READY');
+    RETURN has_stored AND @extschema@._inbox_stores(instance.id, 'READY');
 END $$;
 
 -- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
@@ -260,7 +271,7 @@ END $$;
 
 -- Whether a message that need not wait has an instance, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN (declared).ordering <> 'arrival';
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering <> 'arrival' $$;
 
 -- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or READY and WAITING if the
 -- caller "may_store" them. An ordering is free to plan none.
@@ -283,4 +294,5 @@ END $$;
 
 -- Which instances such a plan has completed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
-LANGUAGE sql RETURN CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END;
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;

@@ -55,13 +55,14 @@ END $$;
 
 -- Returns the retain_until of an instance that is opened now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
-LANGUAGE sql RETURN CASE
+LANGUAGE sql AS $$
+SELECT CASE
     WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity' ELSE clock_timestamp() + (declared).retention
-END;
+END $$;
 
 -- Returns the next_position of a new instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
-LANGUAGE sql IMMUTABLE RETURN CASE (declared).ordering WHEN 'position' THEN 1 END;
+LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
 -- Locks the instance of a context, and creates it if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text) RETURNS @extschema@.sequence_instance

@@ -36,6 +36,8 @@ BEGIN
             PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
         ELSIF decision = 'buffered' THEN
             instance := @extschema@._inbox_reopen(declared, instance);
+        ELSE
+            PERFORM @extschema@._inbox_save_instance(declared, instance);
         END IF;
         stored := @extschema@._inbox_store_message(message);
         released := @extschema@._inbox_stores(instance.id, 'READY');

@@ -34,7 +34,8 @@ LANGUAGE sql IMMUTABLE RETURN (
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees.
+-- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to be a duplicate, so
+-- this does not save the start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
@@ -44,10 +45,19 @@ BEGIN
         WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
         LIMIT 1;
         IF NOT FOUND THEN
-            UPDATE @extschema@.sequence_instance i SET next_position = place WHERE i.id = instance.id RETURNING i.* INTO instance;
+            instance.next_position := place;
         END IF;
     END IF;
     RETURN instance;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF 'startAnywhere' = ANY (declared.options) THEN
+        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position
+        WHERE i.id = instance.id AND i.next_position < instance.next_position;
+    END IF;
 END $$;
 
 -- Returns why a message cannot have its position, or NULL if it can.
@@ -89,6 +99,7 @@ BEGIN
     END IF;
     PERFORM @extschema@._inbox_check_position(instance.name, place);
     instance := @extschema@._inbox_position_start(declared, instance, place);
+    PERFORM @extschema@._inbox_position_save_start(declared, instance);
     IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place) IS NOT NULL THEN
         rejected_because := 'position_taken';
     END IF;

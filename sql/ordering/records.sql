@@ -25,7 +25,8 @@ END $$;
 
 -- Returns a stored message without its content, which then need not be written again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
-LANGUAGE sql RETURN @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL);
+LANGUAGE sql AS $$
+SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL) $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$

@@ -24,13 +24,19 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql STRICT AS $$
+DECLARE
+    type      text;
+    processed text[] := '{}';
 BEGIN
-    RETURN ARRAY(
-        SELECT t.type FROM unnest(types) AS t (type)
-        WHERE EXISTS (
-            SELECT FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.sequence_instance_id = instance AND c.message_type = t.type AND c.processed_at IS NOT NULL));
+    FOREACH type IN ARRAY types LOOP
+        PERFORM FROM @extschema@._inbox_instance_claim c
+        WHERE c.sequence_instance_id = instance AND c.message_type = type AND c.processed_at IS NOT NULL LIMIT 1;
+        IF FOUND THEN
+            processed := array_append(processed, type);
+        END IF;
+    END LOOP;
+    RETURN processed;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean

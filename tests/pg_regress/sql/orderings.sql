@@ -87,6 +87,9 @@ SELECT n, got('or_join', 'a' || n, 'a', n) FROM unnest('{41,43,40,42}'::int[]) A
 SELECT inbox_fail('or_join', 'b7', inbox_sequence('or_join', 'b'), 'e', '0', 'p', "position" => 7), got('or_join', 'b8', 'b', 8),
     drain(inbox_sequence('or_join', 'b')), got('or_stream', 'a41', 'a', 41);
 SELECT inbox_fail('or_join', 'c1', inbox_sequence('or_join', 'c'), "position" => 1), got('or_join', 'c2', 'c', 2);
+-- A duplicate starts nothing.
+SELECT inbox_claim('or_join', 'd3'), inbox_put('or_join', 'd3', 'd', 'p', "position" => 3), inbox_put('or_join', 'd4', 'd', 'p', "position" => 4),
+    got('or_join', 'd5', 'd', 5), drain(inbox_sequence('or_join', 'd'));
 
 -- keepOrder: a message never overtakes a stored one of its type and context.
 SELECT inbox_declare_sequence('or_kept', messages => '[{"type": "or_created"},

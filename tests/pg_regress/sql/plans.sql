@@ -41,6 +41,13 @@ CREATE FUNCTION slow_calls(contexts int4range) RETURNS TABLE (call text, pages i
             inbox_next()
             inbox_force_all(inbox_sequence('numbers', '#'))
             inbox_close(inbox_sequence('numbers', '#'))
+            inbox_put('numbers', '#/2', '# new', '', 'n', 2)
+            inbox_put_batch('numbers', '{#/3,#/4}', '{# new,# new}', '{p,p}', '{n,n}', '{3,4}')
+            inbox_poll('numbers', 3)
+            inbox_record_failure('numbers', '#/2', '# new', '', 'e', 'n', 2, backoff => '0')
+            inbox_take('numbers', '#/2', '# new', '', 'n', 2)
+            inbox_take_batch('plans', '{#b,#b}', '{#b,#b}', '{p,p}', '{p1,p2}')
+            inbox_done()
             inbox_housekeeping()$$, '\n +') AS template,
         replace(template, '#', context::text) AS call, pages_read(call) AS pages
     WHERE pages > 1000
@@ -68,14 +75,14 @@ INSERT INTO sequenced_message (message_type, idempotence_id, sequence_instance_i
     FROM sequence_instance WHERE name IN ('plans', 'numbers') AND state = 'OPEN';
 SELECT * FROM slow_calls('[30,39]');
 
--- A list of stored messages finds out what they wait for after it has chosen and sorted them.
+-- A list of stored messages finds out what they wait for after it has chosen and sorted them, so that column costs little.
 BEGIN;
 UPDATE sequenced_message SET state = 'WAITING', next_attempt_at = NULL WHERE message_type = 'p3';
 SELECT list, pages FROM unnest(ARRAY[
         'true ORDER BY id', $$status = 'waiting' ORDER BY id$$, $$name = 'plans' ORDER BY state_changed_at$$,
         $$message_type = 'p3' ORDER BY id DESC$$, $$context_id ILIKE '%471%' ORDER BY id$$]) AS list,
     pages_read(format('(SELECT * FROM inbox_messages WHERE %s LIMIT 20) AS m', list)) AS pages
-    WHERE pages > 100000;
+    WHERE pages > 1000 + pages_read(format('(SELECT id, name FROM inbox_messages WHERE %s LIMIT 20) AS m', list));
 ROLLBACK;
 
 -- A consumer does not read the messages that are due for others.

@@ -80,13 +80,15 @@ SELECT decision, released FROM inbox.inbox_receive('a', '1', 'x');
 SELECT idempotence_id FROM inbox.inbox_next(1);
 SELECT decision, message_id FROM inbox.inbox_receive('c', '2', 'y', 'payload', "position" => 2);
 SELECT inbox.inbox_fail_message(5), inbox.inbox_retry(5), inbox.inbox_force(5), inbox.inbox_skip(5), inbox.inbox_skip_gap(2), inbox.inbox_force_all(2), inbox.inbox_close(2);
+BEGIN;
+SELECT inbox.inbox_put('s', '2', 'z', 'p', 'a'), inbox.inbox_put_batch('s', '{2}', '{z}', '{p}', '{b}'),
+    inbox.inbox_record_failure('p', '5', payload_text => 'p');
+SELECT id, type FROM inbox.inbox_poll('s');
+SELECT inbox.inbox_take('s', '2', 'z', 'p', 'a'), inbox.inbox_take_batch('s', '{2}', '{z}', '{p}', '{b}'), inbox.inbox_done();
+SELECT decision FROM inbox.inbox_receive_batch('{a}', '{3}', '{z}');
+ROLLBACK;
 SELECT rotated, more FROM inbox.inbox_housekeeping();
--- inbox.sql has no settings and metrics.
-DO $$ BEGIN
-    IF to_regclass('inbox.inbox_settings') IS NOT NULL THEN
-        PERFORM FROM inbox.inbox_settings, inbox.inbox_metrics();
-    END IF;
-END $$;
+DO $$ BEGIN PERFORM FROM inbox.inbox_settings, inbox.inbox_metrics(); END $$;
 SELECT state FROM inbox.inbox_lookup('b', '1');
 SELECT id FROM inbox.inbox_dead_letters;
 SELECT * FROM inbox.inbox_check();
