@@ -28,7 +28,8 @@ impl Consumer {
     ///
     /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
     /// the pool needs more than `concurrency` connections if others share it. While the database is
-    /// down, the workers log a warning and try again.
+    /// down, the workers log a warning and try again. A message that was interrupted comes back after
+    /// its [`lease`](Self::lease), and no other handler starts while it runs.
     ///
     /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
     ///

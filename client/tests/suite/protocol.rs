@@ -11,7 +11,10 @@ use crate::setting::{Inbox, message, status, stream, write_all};
 async fn a_redelivery_does_not_shorten_the_backoff() {
     let inbox = Inbox::with_stream();
     let consumer = Consumer::new("stream").retry_after(Duration::from_secs(3600));
-    let (mut client, message) = (inbox.connect().await, message("any label", "evt-1"));
+    // This header only looks like the client's envelope.
+    let headers = json!({"sequential_inbox": {"type": "other", "context": "other"}});
+    let message = message("any label", "evt-1").headers(headers);
+    let mut client = inbox.connect().await;
     assert_eq!(
         consumer.fail(&mut client, &message, "no").await.unwrap(),
         None
