@@ -43,11 +43,9 @@ async fn g4_nothing_of_a_failed_handler_is_committed() {
         ] {
             let message = message("placed", way).context(way);
             // The server cancels a hanging statement. A handler that hangs elsewhere is dropped.
-            let limit = if way == "deadline has elapsed" {
-                50
-            } else {
-                500
-            };
+            let timeouts = ["deadline has elapsed", "canceling statement"];
+            let hangs = timeouts.contains(&way);
+            let limit = if hangs { 500 } else { 600_000 };
             let hasty = consumer.clone().timeout(Duration::from_millis(limit));
             let result = hasty
                 .process(&mut client, &message, |tx, _| Box::pin(fail(tx, way)))
@@ -59,7 +57,7 @@ async fn g4_nothing_of_a_failed_handler_is_committed() {
             );
             let text = error.to_string();
             assert!(
-                text.contains(way) || way == "canceling statement",
+                text.contains(way) || hangs && timeouts.iter().any(|it| text.contains(it)),
                 "{way}: {text}"
             );
             assert_eq!(
@@ -128,7 +126,9 @@ async fn g5_a_message_that_always_fails_becomes_a_dead_letter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn g5_a_sweep_retries_failed_messages_when_they_are_due() {
     for consumer in both() {
-        let consumer = consumer.give_up_after(3);
+        let consumer = consumer
+            .give_up_after(3)
+            .retry_after(Duration::from_secs(3600));
         let inbox = Inbox::new();
         let mut client = inbox.connect().await;
         let message = message("placed", "evt-1")

@@ -104,10 +104,6 @@ async fn crash_after_commit(inbox: &Inbox) {
     for (message_type, id) in [("paid", "evt-2"), ("placed", "evt-1")] {
         process(&dying, &mut client, &message(message_type, id)).await;
     }
-    assert_eq!(
-        (inbox.ledger(), inbox.state_of("evt-2")),
-        (vec!["evt-1".into()], "READY".into())
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,6 +111,10 @@ async fn g7_a_redelivery_or_a_sweep_processes_what_a_crash_has_left() {
     for is_redelivered in [true, false] {
         let inbox = Inbox::new();
         crash_after_commit(&inbox).await;
+        assert_eq!(
+            (inbox.ledger(), inbox.state_of("evt-2")),
+            (vec!["evt-1".into()], "READY".into())
+        );
         let (orders, mut client) = (Consumer::sequence("orders"), inbox.connect().await);
         if is_redelivered {
             let placed = message("placed", "evt-1");
