@@ -486,7 +486,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
-    ('both', 'nothing', '{inbox_consumers, _inbox_line, _inbox_claim, _inbox_instance_claim}'),
+    ('both', 'nothing', '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_claim, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
@@ -2240,7 +2240,7 @@ BEGIN
         RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id FROM @extschema@._inbox_rows_in_runs(ring) AS p;
     END IF;
 END $$;
--- The claim store. Only this file, and store_batch.sql for many claims at once, knows where a claim lives:
+-- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
 --
 --     claim of                in the ring             in sequential_inbox_idempotence
 --     ---------------------   ---------------------   ------------------------------------------------------------------
@@ -2552,65 +2552,6 @@ BEGIN
         DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;
 END $$;
-
--- The claims that know their instance.
-CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
-COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
-
--- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These views
--- call no function, so that SELECT on inbox_claims is enough to read it.
-CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
-SELECT 'sequence' AS kind, c.message_type AS name, c.idempotence_id AS id2, c.created_at AS claimed_at,
-    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
-FROM @extschema@.sequential_inbox_idempotence c
-UNION ALL
-SELECT CASE WHEN c.consumer ^@ chr(1) THEN 'sequence' ELSE 'consumer' END, c.consumer, c.message_id, c.claimed_at, c.attributes,
-    m.sequence_instance_id,     -- a message of a stream is processed unless it is stored
-    coalesce(c.processed_at, CASE WHEN c.consumer ^@ chr(1) AND m.sequence_instance_id IS NULL THEN c.claimed_at END)
-FROM @extschema@._inbox_plain_claim c
-CROSS JOIN LATERAL (
-    SELECT (
-        SELECT o.sequence_instance_id FROM @extschema@.sequenced_message o
-        WHERE c.consumer ^@ chr(1) AND o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id
-        ORDER BY o.sequence_instance_id IS NULL LIMIT 1)) AS m (sequence_instance_id)
-WHERE (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
-  AND (NOT c.consumer ^@ chr(1) OR (
-      SELECT true FROM @extschema@.sequential_inbox_idempotence o
-      WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL);
-COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
-
--- Through the join, an index finds the claims of a stream by id1.
-CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
-SELECT c.kind, c.name AS id1, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-FROM @extschema@._inbox_claim c WHERE NOT c.name ^@ chr(1)
-UNION ALL
-SELECT c.kind, t.message_type, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-FROM (
-    SELECT d.message_type FROM @extschema@.sequence_message_type d
-    UNION SELECT s.name FROM @extschema@.sequence_type s
-    UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
-JOIN @extschema@._inbox_claim c ON c.name = chr(1) || t.message_type;
-COMMENT ON VIEW @extschema@.inbox_claims IS
-    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
-COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
-COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
-COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
-COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
-COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
-
--- A loose index scan: one lookup for each name.
-CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
-WITH RECURSIVE consumer (name) AS (
-    SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
-    UNION ALL
-    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c WHERE c.name IS NOT NULL)
-SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
-COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
-COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
 -- Claims messages for a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
@@ -2779,6 +2720,72 @@ BEGIN
     END LOOP;
     RETURN more;
 END $$;
+-- Views of the claim store. store.sql says where a claim lives.
+
+-- The claims that know their instance.
+CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
+COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
+
+-- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from the message.
+CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
+SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
+    coalesce(c.processed_at, CASE WHEN m.id IS NULL THEN c.claimed_at END) AS processed_at
+FROM @extschema@._inbox_plain_claim c
+LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2) AND c.consumer = chr(1) || m.message_type
+    AND m.idempotence_id = c.message_id AND num_nonnulls(m.sequence_instance_id) = 1
+WHERE c.consumer ^@ chr(1)
+  AND (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (SELECT true FROM @extschema@.sequential_inbox_idempotence o
+       WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL;
+COMMENT ON VIEW @extschema@._inbox_stream_claim IS 'internal';
+
+-- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These views
+-- call no function, so that SELECT on inbox_claims is enough to read it.
+CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
+SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2, c.created_at AS claimed_at,
+    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c
+UNION ALL
+SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+FROM @extschema@._inbox_plain_claim c
+WHERE NOT c.consumer ^@ chr(1)
+  AND (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+UNION ALL
+SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
+COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
+
+-- Through the join, an index finds the claims of a stream by id1.
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT c.kind, c.name AS id1, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@._inbox_claim c WHERE NOT c.has_stream_name
+UNION ALL
+SELECT 'sequence', t.message_type, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM (
+    SELECT d.message_type FROM @extschema@.sequence_message_type d
+    UNION SELECT s.name FROM @extschema@.sequence_type s
+    UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
+JOIN @extschema@._inbox_stream_claim c ON c.name = chr(1) || t.message_type;
+COMMENT ON VIEW @extschema@.inbox_claims IS
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
+COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
+COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
+COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
+COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
+    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+
+-- A loose index scan: one lookup for each name.
+CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
+WITH RECURSIVE consumer (name) AS (
+    SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
+    UNION ALL
+    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c WHERE c.name IS NOT NULL)
+SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
+COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
+COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
 -- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void

@@ -11,7 +11,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
-    ('both', 'nothing', '{inbox_consumers, _inbox_line, _inbox_claim, _inbox_instance_claim}'),
+    ('both', 'nothing', '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_claim, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
