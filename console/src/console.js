@@ -1,5 +1,5 @@
 // Shows the newest state every five seconds, unless somebody is just using the page. Everything also works without this.
-setInterval(async () => {
+async function refresh() {
   const main = document.querySelector("main");
   const isInUse = main.contains(document.activeElement) ||
     main.querySelector(":checked, [open], .question, button:hover, a:hover");
@@ -10,4 +10,8 @@ setInterval(async () => {
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const newest = page.querySelector("main");
   if (newest.innerHTML !== main.innerHTML) main.replaceWith(newest);
-}, 5000);
+}
+
+// The pause starts after each response, so that requests do not pile up on a large backlog.
+const schedule = () => setTimeout(() => refresh().finally(schedule), 5000);
+schedule();

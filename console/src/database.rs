@@ -69,8 +69,8 @@ pub(crate) fn pattern(search: &str) -> String {
 
 type Rows = Result<Vec<Row>, Error>;
 
-/// A sequence or, with `true`, a plain consumer.
-type Owner = (String, bool);
+/// The name of a sequence or a plain consumer.
+type Owner = String;
 
 /// Processed messages per minute.
 pub(crate) type Rates = HashMap<Owner, f64>;
@@ -197,11 +197,9 @@ impl Session {
             return Ok(HashMap::new());
         }
         let rows = self.query(PROCESSED, &[]).await?;
-        let numbers = rows
-            .iter()
-            .map(|row| ((row.get(0), row.get(1)), row.get(2)));
+        let numbers = rows.iter().map(|row| (row.get(0), row.get(1)));
         let numbers: HashMap<Owner, f64> = numbers.collect();
-        let Some(start) = rows.iter().map(|row| row.get(3)).min() else {
+        let Some(start) = rows.iter().map(|row| row.get(2)).min() else {
             return Ok(numbers);
         };
 
@@ -308,16 +306,23 @@ impl Session {
     /// Returns the processed messages that have one of these ids.
     pub(crate) async fn processed(&self, ids: &[String]) -> Rows {
         let sql = format!(
-            "{NAMES} {CLAIMED} AND c.id2 = ANY ($1) AND c.id1 IN (SELECT o.name FROM owner o)
+            "{NAMES}, claim AS (SELECT * FROM inbox_claims)
+             {CLAIMED} AND c.id2 = ANY ($1) AND c.id1 IN (SELECT o.name FROM owner o)
              UNION ALL {PACKED}
              ORDER BY time DESC LIMIT 20"
         );
         self.query(&sql, &[&ids]).await
     }
 
-    /// Returns the newest messages that an instance has processed.
+    /// Returns the newest messages that an instance has processed. `inbox_claims` would read the
+    /// whole ring, whose claims do not name an instance.
     pub(crate) async fn processed_in(&self, instance: i64) -> Rows {
-        let sql = format!("{CLAIMED} AND c.sequence_instance_id = $1 ORDER BY time DESC LIMIT 50");
+        let sql = format!(
+            "WITH claim AS (
+                 SELECT message_type AS id1, idempotence_id AS id2, created_at AS claimed_at, *
+                 FROM sequential_inbox_idempotence)
+             {CLAIMED} AND c.sequence_instance_id = $1 ORDER BY time DESC LIMIT 50"
+        );
         self.query(&sql, &[&instance]).await
     }
 

@@ -17,7 +17,8 @@ use crate::{
     actions::{CLOSE, FORCE_ALL, SKIP_GAP, act},
     database::{Filter, PAGE, Rates, pattern},
     layout::{
-        Console, Fields, Instead, Page, age, causes, cell, head, name, number, page, plural, time,
+        Console, Fields, Instead, Page, age, causes, cell, grouped, head, name, number, page,
+        plural, time,
     },
     picture::{answer, is_by_arrival, line, order, positions},
     queries::{BLOCKED, CONTEXT, EXACT, FOUND, QUEUE, TYPES},
@@ -73,8 +74,15 @@ fn summary(owners: &[Row], blocked: Option<&Row>) -> Markup {
                 @if contexts == 1 { " is blocked. " } @else { " are blocked. " }
             }
             @if backlog > 0 { "The backlog is " (plural(backlog, "message")) ". " }
-            @for row in late {
-                strong { (name(row, "name")) } " is " (time(row.get("ready_since"))) " behind. "
+        }
+        @if !late.is_empty() {
+            p {
+                "Due messages are not being fetched in time: "
+                @for (index, row) in late.iter().enumerate() {
+                    @if index > 0 { ", " }
+                    strong { (name(row, "name")) } " (" (time(row.get("ready_since"))) ")"
+                }
+                "."
             }
         }
     }
@@ -89,7 +97,7 @@ fn owner_table(owners: &[Row], rates: &Rates) -> Markup {
             (head(&["Name"], &right))
             @for row in owners {
                 @let (name, is_plain): (&str, bool) = (row.get("name"), row.get("is_plain"));
-                @let kind = if is_plain { "consumer" } else { "sequence" };
+                @let kind = if is_plain { "consumer" } else { "" };
                 @let since = ["waiting_since", "ready_since"].into_iter().filter_map(|it| row.get(it));
                 tr {
                     th scope="row" {
@@ -101,7 +109,7 @@ fn owner_table(owners: &[Row], rates: &Rates) -> Markup {
                     }
                     (cell("Oldest wait", time(since.min())))
                     @if !rates.is_empty() {
-                        @let rate = rates.get(&(name.to_owned(), is_plain)).unwrap_or(&0.0);
+                        @let rate = rates.get(name).unwrap_or(&0.0);
                         (cell("Per minute", html! { (rate.round()) }))
                     }
                 }
@@ -212,6 +220,7 @@ pub(crate) async fn context(
     let [title, sequence, state] =
         ["context_id", "sequence_name", "state"].map(|it| context.get::<_, &str>(it));
     let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
+    let unprocessed = waiting + failed + context.get::<_, i64>("ready");
     let waits_for: Option<Vec<&str>> = context.get("waits_for");
     let types = session.query(TYPES, &[&sequence, &id, &waits_for]).await?;
     let queue = session.query(QUEUE, &[&id]).await?;
@@ -229,7 +238,7 @@ pub(crate) async fn context(
         @if let Some(next) = next {
             (positions(next, context, &queue))
         } @else if is_by_arrival(context) {
-            (line(&queue))
+            (line(&queue, unprocessed))
         } @else {
             div { (order(&types)) }
         }
@@ -241,7 +250,7 @@ pub(crate) async fn context(
             }
         }
         @if !messages.is_empty() {
-            h2 { "Unprocessed messages" }
+            h2 { "Unprocessed messages" small { " " (grouped(unprocessed)) } }
             (message_table(&session, &messages).await?)
             @if more.is_some() {
                 p.pages { a href=(link(&filter)) { "Show all messages" } }

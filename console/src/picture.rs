@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 use tokio_postgres::Row;
 
-use crate::layout::name;
+use crate::layout::{grouped, name};
 
 /// The width and height of a box.
 const BOX: (usize, usize) = (176, 50);
@@ -14,6 +14,9 @@ const CHARACTERS: usize = 18;
 
 /// How many boxes fit side by side on a wide screen.
 const COLUMNS: usize = 6;
+
+/// How many messages of a queue are drawn.
+const LINE: usize = 8;
 
 /// Returns a sign and a word for the status of a message or message type.
 fn describe(status: &str) -> (&'static str, &'static str) {
@@ -225,14 +228,20 @@ fn shorten(name: &str) -> String {
     start.chars().chain(name.chars().skip(surplus)).collect()
 }
 
-/// Shows the messages of a context in the order of their arrival.
-pub(crate) fn line(queue: &[Row]) -> Markup {
+/// Shows the first unprocessed messages of a context in the order of their arrival.
+pub(crate) fn line(queue: &[Row], unprocessed: i64) -> Markup {
+    let queue = queue
+        .iter()
+        .filter(|it| it.get::<_, &str>("status") != "skipped");
+    let queue: Vec<_> = queue.take(LINE).collect();
+    let more = unprocessed - queue.len() as i64;
     html! {
         ol.positions {
             @for row in queue {
                 @let status: &str = row.get("status");
                 li.(status) { strong.short { (name(row, "idempotence_id")) } (badge(status)) }
             }
+            @if more > 0 { li.expected { "and " (grouped(more)) " more" } }
         }
     }
 }

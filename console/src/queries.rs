@@ -19,7 +19,8 @@ pub(crate) const RIGHTS: &str = "
         extract(epoch FROM now())::text,
         to_regclass('sequenced_message') IS NOT NULL AND to_regclass('inbox_consumers') IS NULL";
 
-/// What is stored for each sequence and plain consumer. Those that need an operator come first.
+/// What is stored for each sequence and plain consumer. A sequence includes its messages without a
+/// context. Those that need an operator come first.
 #[rustfmt::skip]
 pub(crate) const OWNERS: &str = concat!("
     WITH stored (name, kind, status, invalid, messages, since) AS (
@@ -28,7 +29,7 @@ pub(crate) const OWNERS: &str = concat!("
         FROM inbox_messages m GROUP BY 1, 2, 3, 4
         UNION ALL SELECT s.name, 'sequence', NULL, false, 0, NULL FROM sequence_type s
         UNION ALL SELECT c.name, 'consumer', NULL, false, 0, NULL FROM inbox_consumers c)
-    SELECT name, kind = 'consumer' AS is_plain,
+    SELECT name, bool_and(kind = 'consumer') AS is_plain,
         coalesce(sum(messages) FILTER (WHERE status = 'dead'), 0)::bigint AS dead,
         coalesce(sum(messages) FILTER (WHERE invalid), 0)::bigint AS invalid,
         coalesce(sum(messages) FILTER (WHERE status = 'waiting'), 0)::bigint AS waiting,
@@ -39,17 +40,20 @@ pub(crate) const OWNERS: &str = concat!("
         min(since) FILTER (WHERE status = 'waiting') AS waiting_since,
         min(since) FILTER (WHERE status IN ('ready', 'overdue')) AS ready_since
     FROM stored
-    GROUP BY 1, 2
+    GROUP BY name
     ORDER BY dead DESC, waiting_since, name");
 
-/// How many messages each sequence and plain consumer has processed since the server started.
+/// How many messages each sequence and plain consumer has processed since the server started. A
+/// plain message from put counts once, when it is claimed.
 pub(crate) const PROCESSED: &str = "
-    SELECT coalesce(t.sequence_name, c.name), c.kind = 'consumer',
-        sum(c.claimed + c.received_process + c.released)::double precision, min(c.stats_since)
+    SELECT coalesce(t.sequence_name, c.name),
+        sum(c.claimed + c.received_process
+            + CASE c.kind WHEN 'consumer' THEN c.retried ELSE c.released END)::double precision,
+        min(c.stats_since)
     FROM inbox_stat_counters(true) AS c
     LEFT JOIN sequence_message_type t ON c.kind = 'sequence' AND t.message_type = c.name
     WHERE c.name IS NOT NULL
-    GROUP BY 1, 2";
+    GROUP BY 1";
 
 /// The blocked contexts that have waited longest, with the number of all blocked contexts and of
 /// their waiting messages. Those in a context with a message that is due are only a backlog.
@@ -139,11 +143,14 @@ pub(crate) const QUEUE: &str = concat!("
     WHERE i.id = $1 AND (q.position >= i.next_position AND NOT q.rejected) IS NOT FALSE
     ORDER BY q.position, q.created_at LIMIT 60");
 
-/// The first messages that wait for a message.
+/// The first messages that wait for a message. `waits_for` is too slow for all of a long queue.
 pub(crate) const SUCCESSORS: &str = "
     SELECT w.message_type, w.idempotence_id
     FROM inbox_messages m
-    JOIN inbox_messages w ON w.sequence_instance_id = m.sequence_instance_id AND w.status = 'waiting'
+    CROSS JOIN LATERAL (
+        SELECT * FROM inbox_messages o
+        WHERE o.sequence_instance_id = m.sequence_instance_id AND o.status = 'waiting'
+        ORDER BY o.position, o.created_at LIMIT 1000) AS w
     WHERE m.id = $1 AND w.waits_for && ARRAY[
         m.message_type, format('position %s', m.position), format('message %s', m.id)]
     ORDER BY w.position, w.created_at LIMIT 10";
@@ -175,7 +182,7 @@ pub(crate) const STORED: &str = concat!("
             ELSE m.state_changed_at END AS time
     FROM inbox_messages m JOIN sequenced_message s USING (id)");
 
-/// The same for messages of which only the claim is left.
+/// The same for messages of which only the claim is left. The caller defines `claim`.
 pub(crate) const CLAIMED: &str = "
     SELECT NULL::bigint AS id, coalesce(i.name, c.id1) AS name, c.id1 AS message_type,
         c.id2 AS idempotence_id, c.sequence_instance_id, i.context_id, NULL::bigint AS position,
@@ -183,7 +190,7 @@ pub(crate) const CLAIMED: &str = "
         0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
         false AS invalid, NULL AS label, NULL::timestamptz AS leased_until, NULL AS target,
         coalesce(c.processed_at, c.claimed_at) AS time
-    FROM inbox_claims c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
+    FROM claim c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
     WHERE NOT EXISTS (
         SELECT FROM inbox_messages m WHERE m.message_type = c.id1 AND m.idempotence_id = c.id2)";
 

@@ -38,12 +38,13 @@ fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
     let status = row.get("status");
     // A retry does not help a message that its sequence has rejected, and nothing else helps one
     // that has only failed. An invalid message can be retried once its type is declared.
-    let useless = if row.get("rejected") && !row.get::<_, bool>("invalid") {
+    let useless = if row.get("rejected") {
         RETRY.name
     } else {
         FORCE.name
     };
-    let is_useful = |it: &&Action| it.name != useless || status == "waiting";
+    let offers_both = status == "waiting" || row.get("rejected") && row.get("invalid");
+    let is_useful = |it: &&Action| it.name != useless || offers_both;
     let possible = [&RETRY, &FORCE, &SKIP].into_iter();
     let possible = possible.filter(|it| session.may_act && it.statuses.contains(&status));
     possible.filter(is_useful).collect()
@@ -102,7 +103,7 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
                     }
                 }
             }
-            td { (badge(status)) " " small { (time(row.get("time"))) } }
+            td { (badge(status)) @if status != "leased" { " " small { (time(row.get("time"))) } } }
             td { (details(row, payload)) }
             td.right {
                 @for action in actions { (button(action, target, &label)) }

@@ -1,4 +1,4 @@
--- 100,000 contexts. 50,000 of them have a dead letter, and a message that waits for it.
+-- 100,000 contexts. 50,000 of them have a dead letter, and a message that waits for it. The ring has claims too.
 
 SELECT inbox_declare_sequence('order', '30 days', '[
     {"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": "order.placed"}}]');
@@ -13,5 +13,6 @@ FROM sequence_instance i CROSS JOIN LATERAL (VALUES
     ('order.placed', 'FAILED', format('customer %s has no address', i.id)), ('order.paid', 'WAITING', NULL)
 ) AS message (type, state, error)
 WHERE i.id <= 50000;
+INSERT INTO inbox_claim_0 (consumer, message_id) SELECT 'billing', number FROM generate_series(1, 30000) AS number;
 ANALYZE;
 SELECT pg_stat_force_next_flush();

@@ -652,7 +652,7 @@ fn everybody_can_use_it() {
     for (scheme, width) in [("dark", 390), ("light", 1100)] {
         browser.prefer(scheme);
         for (name, path, height) in [
-            ("overview", "/", 560),
+            ("overview", "/", 660),
             ("search", "/contexts?search=4711", 560),
             ("context", "/contexts?search=order-4711", 690),
             ("positions", "/contexts?search=account-12", 690),

@@ -21,6 +21,11 @@ fn backlog() -> Database {
 #[test]
 fn a_backlog_is_neither_failed_nor_blocked() {
     let database = backlog();
+    // However slow this test is, no message has been due for long.
+    database.execute(
+        "UPDATE sequenced_message SET state_changed_at = state_changed_at + interval '1 day',
+             next_attempt_at = next_attempt_at + interval '1 day'",
+    );
     let console = Console::new(&database, &[]);
     let browser = Browser::new();
     browser.open(&console.url("/"));
@@ -108,4 +113,19 @@ fn forced_positions_are_shown_as_a_range() {
         page.contains("<li class=\"processed\"><strong>3–5</strong>"),
         "{page}"
     );
+}
+
+#[test]
+fn a_stream_has_one_row_and_a_long_queue_is_counted() {
+    let database = backlog();
+    database.execute(
+        "SELECT inbox_put('customer', 'no context', payload => '');
+         SELECT inbox_put_batch('customer', array_agg(n::text), array_agg('alice'::text), array_agg(''::bytea))
+         FROM generate_series(1, 1010) AS n",
+    );
+    let console = Console::new(&database, &[]);
+    let (_, page) = console.get("/");
+    assert_eq!(page.matches("<bdi>customer</bdi></a>").count(), 1, "{page}");
+    let (_, page) = console.get("/contexts/1");
+    assert!(page.contains("and 1,004 more"), "{page}");
 }
