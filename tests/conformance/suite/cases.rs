@@ -52,6 +52,8 @@ pub fn all(run: &mut Run) {
         killed_process,
         stored_message_kills_its_process
     );
+    // It comes last, because a pool can keep a dead connection for a later case.
+    check!(run, ["arrival"], killed_idle_connections);
 }
 
 fn duplicates(run: &mut Run, consumer: &str) {
@@ -220,6 +222,16 @@ fn killed_connection(run: &mut Run, consumer: &str) {
     recover(run, consumer, "idle", 2);
     recover(run, consumer, "disconnect", 2);
     expect_lost_connection(run);
+}
+
+/// As after a restart of the server. The example may need a redelivery for each dead connection.
+fn killed_idle_connections(run: &mut Run, consumer: &str) {
+    run.database.execute(
+        "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
+         WHERE datname = current_database() AND usename = 'service'",
+    );
+    recover(run, consumer, "none", 1);
+    run.interruptions = 0;
 }
 
 /// The transaction commits, but the example only sees its connection break.
