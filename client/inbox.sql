@@ -179,7 +179,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_check_snapshot(regclass[])',
         '_inbox_check_text(text, text, integer)',
         '_inbox_check_type(text, text)',
-        '_inbox_choose_heads(sequence_type, text, text[], integer, integer, interval)',
+        '_inbox_choose_heads(sequence_type, text, text[], integer, bigint[], integer, interval)',
         '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])',
         '_inbox_claim_batch(text, text[])',
         '_inbox_claim_delivery(sequence_type, bigint, text, text[], text)',
@@ -191,7 +191,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_claim_sorted(text, text[])',
         '_inbox_claim_stored(sequence_type, sequenced_message)',
         '_inbox_claiming_instance(text, text)',
-        '_inbox_classify_batch(text[], text[], text[], boolean[], boolean)',
+        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], boolean)',
         '_inbox_clear_leases(bigint)',
         '_inbox_close_instances(bigint[], interval)',
         '_inbox_closed_retention(sequence_type)',
@@ -273,11 +273,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_keep_streams(integer)',
         '_inbox_key_type(boolean, text, text, text)',
         '_inbox_lacks_claims(inbox_claim_run)',
+        '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)',
         '_inbox_lock_batch(sequence_type, text[], integer[], boolean)',
         '_inbox_lock_context(sequence_type, text)',
         '_inbox_lock_declarations()',
         '_inbox_lock_given_instance(bigint)',
-        '_inbox_lock_heads(sequence_type, text, text[], integer)',
+        '_inbox_lock_heads(sequence_type, text, text[], integer, bigint[])',
         '_inbox_lock_instance(bigint)',
         '_inbox_lock_instance_of(bigint)',
         '_inbox_lock_old_instance(text, text, text, text)',
@@ -3076,6 +3077,7 @@ BEGIN
          due, now, message.payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
+        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
         position = EXCLUDED.position,
         state = EXCLUDED.state,
         rejected = EXCLUDED.rejected,
@@ -3121,6 +3123,7 @@ BEGIN
          message.is_tombstone IS TRUE, message.invalid)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
+        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
         position = EXCLUDED.position,
         state = EXCLUDED.state,
         rejected = EXCLUDED.rejected,
@@ -3321,7 +3324,7 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN (
-        SELECT min(m.id) FILTER (WHERE m.message_type = type)     -- as a WHERE clause, it could read all messages of the type
+        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]     -- not through the index of the type
         FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
           AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
@@ -3334,6 +3337,7 @@ DECLARE
     rule    @extschema@.sequence_message_type;
     missing text[];
     first   bigint;
+    own     @extschema@.sequenced_message;
 BEGIN
     SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
     missing := @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors);
@@ -3341,10 +3345,13 @@ BEGIN
         RETURN 'waits for ' || array_to_string(missing, ', ');
     END IF;
     first := CASE WHEN @extschema@._inbox_conditions_have_line(declared) THEN @extschema@._inbox_first_of_type(declared, instance, type) END;
-    IF first IS NOT NULL AND (first >= (@extschema@._inbox_find_message(type, key, false)).id) IS NOT TRUE THEN
-        RETURN 'waits for an earlier message of its type';
+    IF first IS NULL THEN
+        RETURN NULL;
     END IF;
-    RETURN NULL;
+    own := @extschema@._inbox_find_message(type, key, false);
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = first AND own.sequence_instance_id = instance AND (own.created_at, own.id) <= (m.created_at, m.id);
+    RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
 END $$;
 
 -- Returns the waiting messages whose turn has come.
@@ -3803,12 +3810,17 @@ BEGIN
         FROM @extschema@._inbox_by_instance(instances, ns) AS c
         CROSS JOIN LATERAL (
             SELECT CASE
-                WHEN l.is_empty THEN CASE WHEN NOT will_process THEN 0 END
-                WHEN l.state = 'OPEN' AND NOT l.has_incoming
-                    AND (declared.on_failure = 'block' OR coalesce(l.last_waiting, l.last_ready) IS NOT NULL)
-                THEN greatest(l.last_waiting, l.last_ready, l.last_failed)
+                WHEN front.messages = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
+                WHEN front.messages < 20 AND front.holds_back AND NOT front.has_incoming
+                THEN (SELECT CASE l.state WHEN 'OPEN' THEN greatest(l.last_waiting, front.last) END FROM @extschema@._inbox_line l WHERE l.id = c.instance)
             END AS last
-            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+            FROM (
+                SELECT count(*) AS messages, max(m.position) AS last, bool_or(m.state = 'INCOMING') AS has_incoming,
+                    bool_or(m.position > 0 AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)) AS holds_back
+                FROM (
+                    SELECT o.state, o.position, o.next_attempt_at FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m) AS front     -- also FAILED and INCOMING
+            OFFSET 0) AS line
         CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
         WHERE line.last IS NOT NULL;
 END $$;
@@ -5758,27 +5770,44 @@ BEGIN
           END);
 END $$;
 
--- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. "claimed" is NULL for a
--- message that is not ordinary. Without a context, each message stands alone.
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
+-- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    types text[], keys text[], contexts text[], claimed boolean[], takes_duplicates boolean,
-    OUT records bigint[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], takes_duplicates boolean,
+    OUT records bigint[], OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
+DECLARE
+    all_ns   integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    unstored integer[];
+    claimed  boolean[];
+    i        integer;
 BEGIN
     records := ARRAY(
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
-        FROM generate_subscripts(keys, 1) AS n);
-    IF false = ALL (claimed) AND array_remove(records, NULL) = '{}' THEN
-        fresh := ARRAY(SELECT generate_subscripts(keys, 1));
+        FROM unnest(all_ns) AS n);
+    unstored := array_positions(records, NULL);
+    IF cardinality(ordinary) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
+        FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
+            records[i] := NULL;
+        END LOOP;
+    ELSIF unstored = '{}' THEN
+        stored := all_ns;
+        RETURN;
+    END IF;
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
+    unknown := array_positions(claimed, false);
+    IF unknown = all_ns THEN
+        fresh := all_ns;
         RETURN;
     END IF;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
         array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
     INTO stored, fresh, duplicates
     FROM (
-        SELECT n, bool_and(claimed[n] IS NOT NULL AND records[n] IS NOT NULL) OVER w AS all_stored,
-            bool_and(claimed[n] IS NOT NULL AND records[n] IS NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
-        FROM generate_subscripts(keys, 1) AS n
+        SELECT n, bool_and(records[n] IS NOT NULL) OVER w AS all_stored,
+            bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
+        FROM unnest(all_ns) AS n
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
@@ -5789,21 +5818,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
 LANGUAGE plpgsql AS $$
 DECLARE
     ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    claimed  boolean[] := @extschema@._inbox_are_claimed(declared, types, keys, ordinary);
-    kinds    record;
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
     plan     record;
     i        integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
     IF declared.name IS NOT NULL THEN
-        instances := @extschema@._inbox_lock_batch(declared, contexts, array_positions(claimed, false), intent <> 'put');
+        instances := @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown, intent <> 'put');
     END IF;
     IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
 
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    kinds := @extschema@._inbox_classify_batch(types, keys, contexts, claimed, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
     IF kinds.fresh IS NOT NULL THEN
         plan := @extschema@._inbox_plan_batch(declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
         IF plan.ns IS NOT NULL AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states) THEN
@@ -5983,14 +6010,16 @@ BEGIN
 END $$;
 
 -- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has locked, and so never
--- finds a message whose handler is running.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer) RETURNS bigint[]
+-- finds a message whose handler is running. It also skips the messages "except_for", with their contexts.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now            timestamptz;
     types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
-    seen_messages  bigint[] := '{}';
-    seen_instances bigint[] := '{}';
+    seen_messages  bigint[] := except_for;
+    seen_instances bigint[] := CASE except_for WHEN '{}' THEN '{}' ELSE
+        array_remove(ARRAY(SELECT DISTINCT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)), NULL) END;
     heads          bigint[] := '{}';
     wanted         integer := at_most;
     due            record;
@@ -6026,14 +6055,14 @@ END $$;
 -- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
 -- delivered alone. If that lease expires too, it has failed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_attempts integer, backoff interval,
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[], max_attempts integer, backoff interval,
     OUT heads bigint[], OUT suspect bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
     expired @extschema@.sequenced_message;
 BEGIN
     LOOP
-        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most);
+        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
         FOR expired IN
             SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (heads) AND m.leased_until IS NOT NULL ORDER BY array_position(heads, m.id)
         LOOP
@@ -6075,6 +6104,40 @@ BEGIN
             FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m);
 END $$;
 
+-- Leases up to this many messages, and returns them in order. The first round takes few contexts with long runs: that is cheaper for each
+-- message, and leaves the other contexts to other pollers. The second one fills up with as many contexts as it takes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer, lease interval,
+    max_attempts integer, backoff interval)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
+    wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
+    leased  bigint[] := '{}';
+    due     record;
+    length  integer;
+    chosen  bigint[];
+    until   timestamptz;
+BEGIN
+    FOR round IN 1 .. 2 LOOP
+        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, leased, max_attempts, backoff);
+        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND leased <> '{}';
+        length := least((at_most - cardinality(leased)) / cardinality(due.heads), longest);
+        chosen := CASE
+            WHEN due.suspect IS NOT NULL THEN ARRAY[due.suspect]
+            WHEN length > 1 THEN @extschema@._inbox_with_successors(due.heads, length - 1)
+            ELSE due.heads
+        END;
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL WHERE m.id = ANY (chosen);
+        leased := leased || chosen;
+        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR cardinality(leased) = at_most;
+        wanted := at_most - cardinality(leased);
+    END LOOP;
+    RETURN leased;
+END $$;
+
 -- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
@@ -6098,25 +6161,11 @@ DECLARE
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     chosen     bigint[];
-    suspect    bigint;
-    successors integer;
-    until      timestamptz;
 BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
         @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
         @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    SELECT h.heads, h.suspect INTO chosen, suspect FROM @extschema@._inbox_choose_heads(declared, consumer, contexts, max_messages, max_attempts, backoff) AS h;
-    successors := least(max_messages / greatest(cardinality(chosen), 1), max_per_context) - 1;
-    IF suspect IS NOT NULL THEN
-        chosen := ARRAY[suspect];
-    ELSIF chosen = '{}' THEN
-        RETURN;
-    ELSIF successors > 0 AND declared.name IS NOT NULL THEN
-        chosen := @extschema@._inbox_with_successors(chosen, successors);
-    END IF;
-
-    until := clock_timestamp() + lease;
-    UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = suspect IS NOT NULL WHERE m.id = ANY (chosen);
+    chosen := @extschema@._inbox_lease(declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
     RETURN QUERY
         SELECT m.idempotence_id,
             coalesce((SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), m.invalid ->> 'context'),

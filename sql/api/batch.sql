@@ -53,27 +53,44 @@ BEGIN
           END);
 END $$;
 
--- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. "claimed" is NULL for a
--- message that is not ordinary. Without a context, each message stands alone.
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
+-- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    types text[], keys text[], contexts text[], claimed boolean[], takes_duplicates boolean,
-    OUT records bigint[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], takes_duplicates boolean,
+    OUT records bigint[], OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
+DECLARE
+    all_ns   integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    unstored integer[];
+    claimed  boolean[];
+    i        integer;
 BEGIN
     records := ARRAY(
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
-        FROM generate_subscripts(keys, 1) AS n);
-    IF false = ALL (claimed) AND array_remove(records, NULL) = '{}' THEN
-        fresh := ARRAY(SELECT generate_subscripts(keys, 1));
+        FROM unnest(all_ns) AS n);
+    unstored := array_positions(records, NULL);
+    IF cardinality(ordinary) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
+        FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
+            records[i] := NULL;
+        END LOOP;
+    ELSIF unstored = '{}' THEN
+        stored := all_ns;
+        RETURN;
+    END IF;
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
+    unknown := array_positions(claimed, false);
+    IF unknown = all_ns THEN
+        fresh := all_ns;
         RETURN;
     END IF;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
         array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
     INTO stored, fresh, duplicates
     FROM (
-        SELECT n, bool_and(claimed[n] IS NOT NULL AND records[n] IS NOT NULL) OVER w AS all_stored,
-            bool_and(claimed[n] IS NOT NULL AND records[n] IS NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
-        FROM generate_subscripts(keys, 1) AS n
+        SELECT n, bool_and(records[n] IS NOT NULL) OVER w AS all_stored,
+            bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
+        FROM unnest(all_ns) AS n
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
@@ -84,21 +101,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
 LANGUAGE plpgsql AS $$
 DECLARE
     ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    claimed  boolean[] := @extschema@._inbox_are_claimed(declared, types, keys, ordinary);
-    kinds    record;
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
     plan     record;
     i        integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
     IF declared.name IS NOT NULL THEN
-        instances := @extschema@._inbox_lock_batch(declared, contexts, array_positions(claimed, false), intent <> 'put');
+        instances := @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown, intent <> 'put');
     END IF;
     IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
 
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    kinds := @extschema@._inbox_classify_batch(types, keys, contexts, claimed, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
     IF kinds.fresh IS NOT NULL THEN
         plan := @extschema@._inbox_plan_batch(declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
         IF plan.ns IS NOT NULL AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states) THEN

@@ -48,14 +48,16 @@ BEGIN
 END $$;
 
 -- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has locked, and so never
--- finds a message whose handler is running.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer) RETURNS bigint[]
+-- finds a message whose handler is running. It also skips the messages "except_for", with their contexts.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now            timestamptz;
     types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
-    seen_messages  bigint[] := '{}';
-    seen_instances bigint[] := '{}';
+    seen_messages  bigint[] := except_for;
+    seen_instances bigint[] := CASE except_for WHEN '{}' THEN '{}' ELSE
+        array_remove(ARRAY(SELECT DISTINCT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)), NULL) END;
     heads          bigint[] := '{}';
     wanted         integer := at_most;
     due            record;
@@ -91,14 +93,14 @@ END $$;
 -- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
 -- delivered alone. If that lease expires too, it has failed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_attempts integer, backoff interval,
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[], max_attempts integer, backoff interval,
     OUT heads bigint[], OUT suspect bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
     expired @extschema@.sequenced_message;
 BEGIN
     LOOP
-        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most);
+        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
         FOR expired IN
             SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (heads) AND m.leased_until IS NOT NULL ORDER BY array_position(heads, m.id)
         LOOP
@@ -140,6 +142,40 @@ BEGIN
             FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m);
 END $$;
 
+-- Leases up to this many messages, and returns them in order. The first round takes few contexts with long runs: that is cheaper for each
+-- message, and leaves the other contexts to other pollers. The second one fills up with as many contexts as it takes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer, lease interval,
+    max_attempts integer, backoff interval)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
+    wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
+    leased  bigint[] := '{}';
+    due     record;
+    length  integer;
+    chosen  bigint[];
+    until   timestamptz;
+BEGIN
+    FOR round IN 1 .. 2 LOOP
+        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, leased, max_attempts, backoff);
+        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND leased <> '{}';
+        length := least((at_most - cardinality(leased)) / cardinality(due.heads), longest);
+        chosen := CASE
+            WHEN due.suspect IS NOT NULL THEN ARRAY[due.suspect]
+            WHEN length > 1 THEN @extschema@._inbox_with_successors(due.heads, length - 1)
+            ELSE due.heads
+        END;
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL WHERE m.id = ANY (chosen);
+        leased := leased || chosen;
+        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR cardinality(leased) = at_most;
+        wanted := at_most - cardinality(leased);
+    END LOOP;
+    RETURN leased;
+END $$;
+
 -- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
@@ -163,25 +199,11 @@ DECLARE
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     chosen     bigint[];
-    suspect    bigint;
-    successors integer;
-    until      timestamptz;
 BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
         @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
         @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    SELECT h.heads, h.suspect INTO chosen, suspect FROM @extschema@._inbox_choose_heads(declared, consumer, contexts, max_messages, max_attempts, backoff) AS h;
-    successors := least(max_messages / greatest(cardinality(chosen), 1), max_per_context) - 1;
-    IF suspect IS NOT NULL THEN
-        chosen := ARRAY[suspect];
-    ELSIF chosen = '{}' THEN
-        RETURN;
-    ELSIF successors > 0 AND declared.name IS NOT NULL THEN
-        chosen := @extschema@._inbox_with_successors(chosen, successors);
-    END IF;
-
-    until := clock_timestamp() + lease;
-    UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = suspect IS NOT NULL WHERE m.id = ANY (chosen);
+    chosen := @extschema@._inbox_lease(declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
     RETURN QUERY
         SELECT m.idempotence_id,
             coalesce((SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), m.invalid ->> 'context'),

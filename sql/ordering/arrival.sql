@@ -129,12 +129,17 @@ BEGIN
         FROM @extschema@._inbox_by_instance(instances, ns) AS c
         CROSS JOIN LATERAL (
             SELECT CASE
-                WHEN l.is_empty THEN CASE WHEN NOT will_process THEN 0 END
-                WHEN l.state = 'OPEN' AND NOT l.has_incoming
-                    AND (declared.on_failure = 'block' OR coalesce(l.last_waiting, l.last_ready) IS NOT NULL)
-                THEN greatest(l.last_waiting, l.last_ready, l.last_failed)
+                WHEN front.messages = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
+                WHEN front.messages < 20 AND front.holds_back AND NOT front.has_incoming
+                THEN (SELECT CASE l.state WHEN 'OPEN' THEN greatest(l.last_waiting, front.last) END FROM @extschema@._inbox_line l WHERE l.id = c.instance)
             END AS last
-            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+            FROM (
+                SELECT count(*) AS messages, max(m.position) AS last, bool_or(m.state = 'INCOMING') AS has_incoming,
+                    bool_or(m.position > 0 AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)) AS holds_back
+                FROM (
+                    SELECT o.state, o.position, o.next_attempt_at FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m) AS front     -- also FAILED and INCOMING
+            OFFSET 0) AS line
         CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
         WHERE line.last IS NOT NULL;
 END $$;

@@ -54,7 +54,7 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN (
-        SELECT min(m.id) FILTER (WHERE m.message_type = type)     -- as a WHERE clause, it could read all messages of the type
+        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]     -- not through the index of the type
         FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
           AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
@@ -67,6 +67,7 @@ DECLARE
     rule    @extschema@.sequence_message_type;
     missing text[];
     first   bigint;
+    own     @extschema@.sequenced_message;
 BEGIN
     SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
     missing := @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors);
@@ -74,10 +75,13 @@ BEGIN
         RETURN 'waits for ' || array_to_string(missing, ', ');
     END IF;
     first := CASE WHEN @extschema@._inbox_conditions_have_line(declared) THEN @extschema@._inbox_first_of_type(declared, instance, type) END;
-    IF first IS NOT NULL AND (first >= (@extschema@._inbox_find_message(type, key, false)).id) IS NOT TRUE THEN
-        RETURN 'waits for an earlier message of its type';
+    IF first IS NULL THEN
+        RETURN NULL;
     END IF;
-    RETURN NULL;
+    own := @extschema@._inbox_find_message(type, key, false);
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = first AND own.sequence_instance_id = instance AND (own.created_at, own.id) <= (m.created_at, m.id);
+    RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
 END $$;
 
 -- Returns the waiting messages whose turn has come.

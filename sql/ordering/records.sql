@@ -65,6 +65,7 @@ BEGIN
          due, now, message.payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
+        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
         position = EXCLUDED.position,
         state = EXCLUDED.state,
         rejected = EXCLUDED.rejected,
@@ -110,6 +111,7 @@ BEGIN
          message.is_tombstone IS TRUE, message.invalid)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
+        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
         position = EXCLUDED.position,
         state = EXCLUDED.state,
         rejected = EXCLUDED.rejected,

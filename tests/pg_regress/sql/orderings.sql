@@ -99,6 +99,9 @@ SELECT got('or_updated', 'u1', 'k'), got('or_noted', 'n1', 'k'), got('or_created
 SELECT inbox_fail_message(record_of('or_updated', 'u1')), drain(inbox_sequence('or_kept', 'k')), got('or_updated', 'u3', 'k');
 SELECT waits_for = ARRAY['message ' || record_of('or_updated', 'u1')] FROM inbox_sequences WHERE sequence_name = 'or_kept';
 SELECT got('or_updated', 'u1', 'k'), drain(inbox_sequence('or_kept', 'k')), got('or_updated', 'u4', 'k');
+-- A failed message that is resent with another context is the last one there.
+SELECT inbox_fail('or_updated', 'moved', inbox_sequence('or_kept', 'k')), got('or_updated', 'l1', 'l'), got('or_created', 'l', 'l'),
+    got('or_updated', 'moved', 'l'), drain(inbox_sequence('or_kept', 'l'));
 SELECT inbox_declare_sequence('or_ignored', messages => '[{"type": "or_ignored", "keepOrder": true, "startAnywhere": true}]', ordering => 'arrival');
 
 SELECT * FROM inbox_check();

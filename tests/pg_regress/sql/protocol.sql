@@ -172,6 +172,10 @@ SELECT inbox_put('pr_line', 'f1', 'f1', 'p'), inbox_record_failure('pr_line', 'f
     inbox_put('pr_line', 'f3', 'f3', 'p'), inbox_put('pr_line', 'f4', 'f4', 'p'), inbox_put('pr_line', 'f5', 'f4', 'p');
 SELECT polled('pr_line', 1, '0'), polled('pr_line'), polled('pr_line', 1);
 SELECT id FROM inbox_poll('pr_line', contexts => '{f1,f4}', max_per_context => 1);
+-- The oldest contexts come with their successors, and others fill the rest. No message comes twice, however short the lease.
+SELECT inbox_declare_sequence('pr_runs', ordering => 'arrival');
+SELECT bool_and(inbox_put('pr_runs', id, left(id, 1), 'p')) FROM unnest('{a1,b1,c1,d1,e1,f1,g1,h1,i1,a2,a3,b2,f2}'::text[]) AS id;
+SELECT polled('pr_runs', 10, '0');
 
 -- Rule 7: bytes, text, an empty payload and a tombstone stay what they are.
 SELECT inbox_put('pr_bytes', 'bytes', NULL, '\x00ff', 'label', message_key => '\x00', headers => '{"a": 1}'),
