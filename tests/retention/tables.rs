@@ -186,7 +186,7 @@ fn g12_the_recipe_for_renaming_a_consumer_refuses_to_miss_packed_claims() {
         .nth(1)
         .unwrap()
         .trim_start_matches("sql");
-    for (tables, copied) in [(2, 800), (3, 0)] {
+    for (tables, copied) in [(3, 0), (2, 800)] {
         let database = Database::new();
         Inbox::new(&database).fill(tables);
         assert_eq!(cluster().sql(database.name(), recipe).is_ok(), copied > 0);
