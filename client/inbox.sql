@@ -417,6 +417,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_is_intact(inbox_claim_run, bigint, bigint)',
         '_inbox_is_replica()',
         '_inbox_is_visible_to_all(xid, timestamp with time zone)',
+        '_inbox_lock_table(regclass)',
         '_inbox_may_rotate(inbox_claim_ring)',
         '_inbox_merge_begin()',
         '_inbox_merge_candidates(integer[])',
@@ -1103,7 +1104,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
 );
 COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS 'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.ran_at IS 'when the call ended';
-COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS 'how many attempts in a row to lock the ring have timed out';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS 'how many attempts in a row to lock the ring and its tables have failed';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
     'the virtual transactions that had claims when an attempt with the longest timeout began';
 -- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key there would
@@ -1658,12 +1659,30 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
 LANGUAGE sql AS $$
     SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
 
--- Truncates a table, or raises 55P03. It must not wait: new claims may be waiting at the gate, and a parallel pg_dump fails if another
--- session waits for an exclusive lock on a table that it is dumping.
+-- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate, and a parallel
+-- pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a transaction releases its locks one
+-- by one, so the consumer that has just left the gate gets 20 ms to let go of this table, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_table(claims regclass) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    FOR retries IN REVERSE 10 .. 0 LOOP
+        BEGIN
+            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+            RETURN;
+        EXCEPTION
+            WHEN lock_not_available THEN
+                IF retries = 0 THEN
+                    RAISE;
+                END IF;
+                PERFORM pg_sleep(0.002);
+        END;
+    END LOOP;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+    PERFORM @extschema@._inbox_lock_table(claims);
     EXECUTE format('TRUNCATE %s', claims);
 END $$;
 
@@ -2054,7 +2073,7 @@ DECLARE
     oldest regclass := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
 BEGIN
     -- A restore does not pass the gate. Only with this lock is it certain that none has just filled the table.
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', oldest);
+    PERFORM @extschema@._inbox_lock_table(oldest);
     IF ring.oldest_sealed_at = '-infinity' AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
         ring.oldest_sealed_at := now;     -- the age of these claims is unknown
     ELSIF ring.packed_at IS NOT NULL AND ring.packed_claims = 0 AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
@@ -2134,11 +2153,11 @@ BEGIN
 
     old_timeout := @extschema@._inbox_set_lock_timeout(timeout::text);
     LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
-    gate_failures := 0;
-    gate_holders := NULL;
     rotated := @extschema@._inbox_empty_chosen(ring, rotates, old_runs);
     PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
     has_locked := true;
+    gate_failures := 0;
+    gate_holders := NULL;
 EXCEPTION     -- this releases the locks at once
     WHEN lock_not_available OR deadlock_detected THEN
         NULL;
@@ -7167,7 +7186,7 @@ COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
     'the size of the current table from which older claims are packed';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
     'when inbox_housekeeping() last ran, whoever called it; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring have timed out';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring and its tables have failed';
 -- Views of stored messages and instances, and inbox_lookup().
 
 CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS

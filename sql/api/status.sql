@@ -86,4 +86,4 @@ COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
     'the size of the current table from which older claims are packed';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
     'when inbox_housekeeping() last ran, whoever called it; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring have timed out';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring and its tables have failed';

@@ -75,7 +75,7 @@ DECLARE
     oldest regclass := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
 BEGIN
     -- A restore does not pass the gate. Only with this lock is it certain that none has just filled the table.
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', oldest);
+    PERFORM @extschema@._inbox_lock_table(oldest);
     IF ring.oldest_sealed_at = '-infinity' AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
         ring.oldest_sealed_at := now;     -- the age of these claims is unknown
     ELSIF ring.packed_at IS NOT NULL AND ring.packed_claims = 0 AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
@@ -155,11 +155,11 @@ BEGIN
 
     old_timeout := @extschema@._inbox_set_lock_timeout(timeout::text);
     LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
-    gate_failures := 0;
-    gate_holders := NULL;
     rotated := @extschema@._inbox_empty_chosen(ring, rotates, old_runs);
     PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
     has_locked := true;
+    gate_failures := 0;
+    gate_holders := NULL;
 EXCEPTION     -- this releases the locks at once
     WHEN lock_not_available OR deadlock_detected THEN
         NULL;

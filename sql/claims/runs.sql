@@ -16,12 +16,30 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
 LANGUAGE sql AS $$
     SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
 
--- Truncates a table, or raises 55P03. It must not wait: new claims may be waiting at the gate, and a parallel pg_dump fails if another
--- session waits for an exclusive lock on a table that it is dumping.
+-- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate, and a parallel
+-- pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a transaction releases its locks one
+-- by one, so the consumer that has just left the gate gets 20 ms to let go of this table, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_table(claims regclass) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    FOR retries IN REVERSE 10 .. 0 LOOP
+        BEGIN
+            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+            RETURN;
+        EXCEPTION
+            WHEN lock_not_available THEN
+                IF retries = 0 THEN
+                    RAISE;
+                END IF;
+                PERFORM pg_sleep(0.002);
+        END;
+    END LOOP;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+    PERFORM @extschema@._inbox_lock_table(claims);
     EXECUTE format('TRUNCATE %s', claims);
 END $$;
 

@@ -351,6 +351,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_is_intact(inbox_claim_run, bigint, bigint)',
         '_inbox_is_replica()',
         '_inbox_is_visible_to_all(xid, timestamp with time zone)',
+        '_inbox_lock_table(regclass)',
         '_inbox_may_rotate(inbox_claim_ring)',
         '_inbox_merge_begin()',
         '_inbox_merge_candidates(integer[])',

@@ -4,7 +4,7 @@ use std::thread;
 
 use inbox_test_support::{
     Database, cluster,
-    inbox::{Session, sqlstate},
+    inbox::{Session, blocked, sqlstate},
     retention::{housekeep, rotate, rotations},
     wait_for,
 };
@@ -34,6 +34,24 @@ fn g9_it_rotates_within_ten_attempts_although_handlers_are_slow() {
     assert_eq!(
         database.value::<i32>("SELECT rotation_failures FROM inbox_settings"),
         0
+    );
+}
+
+#[test]
+fn a_reader_that_comes_at_the_last_moment_does_not_reset_the_timeout() {
+    let database = Database::new();
+    let [mut handler, mut keeper, mut reader] = [(); 3].map(|()| Session::new(&database));
+    handler.run(HANDLE);
+    keeper.run("SET sequential_inbox.rotation_lock_timeout = '1min'");
+    thread::scope(|scope| {
+        let attempt = blocked(scope, &database, &mut keeper, housekeep);
+        reader.run("BEGIN; SELECT FROM inbox_claim_1");
+        handler.commit();
+        assert!(!attempt.join().unwrap());
+    });
+    assert_eq!(
+        database.value::<i32>("SELECT rotation_failures FROM inbox_settings"),
+        1
     );
 }
 
