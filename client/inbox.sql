@@ -4510,9 +4510,12 @@ DECLARE
     taken record;
 BEGIN
     IF declared.name IS NULL THEN
+        -- The record of a failed message must not be locked before its claim, and one that this waited for may have failed.
         ns := ARRAY(
-            SELECT s.n FROM (SELECT n FROM unnest(ns) AS n ORDER BY records[n] OFFSET 0) AS s
-            WHERE (SELECT m.state = 'READY' AND m.sequence_instance_id IS NULL FROM @extschema@.sequenced_message m WHERE m.id = records[s.n] FOR UPDATE));
+            SELECT n FROM unnest(ns) AS n
+            WHERE (
+                SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.id = records[n] AND (m.state = 'READY' AND m.sequence_instance_id IS NULL) IS TRUE FOR UPDATE SKIP LOCKED));
     ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         ns := @extschema@._inbox_find_runs(instances, records, ns);
     ELSE
@@ -5764,7 +5767,8 @@ BEGIN
     RETURN size;
 END $$;
 
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once.
+-- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer has no
+-- order to keep, so the first of several copies counts, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
     payloads bytea[], message_keys bytea[], headers jsonb[])
@@ -5779,7 +5783,8 @@ BEGIN
         SELECT u.n
         FROM (
             SELECT min(n) FROM generate_subscripts(keys, 1) AS n
-            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END HAVING count(*) = 1 OFFSET 0) AS u (n)
+            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
+            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
         WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n]) AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
           AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)) <= 1048576
           AND CASE

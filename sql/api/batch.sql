@@ -28,7 +28,8 @@ BEGIN
     RETURN size;
 END $$;
 
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once.
+-- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer has no
+-- order to keep, so the first of several copies counts, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
     payloads bytea[], message_keys bytea[], headers jsonb[])
@@ -43,7 +44,8 @@ BEGIN
         SELECT u.n
         FROM (
             SELECT min(n) FROM generate_subscripts(keys, 1) AS n
-            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END HAVING count(*) = 1 OFFSET 0) AS u (n)
+            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
+            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
         WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n]) AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
           AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)) <= 1048576
           AND CASE

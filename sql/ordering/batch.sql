@@ -128,9 +128,12 @@ DECLARE
     taken record;
 BEGIN
     IF declared.name IS NULL THEN
+        -- The record of a failed message must not be locked before its claim, and one that this waited for may have failed.
         ns := ARRAY(
-            SELECT s.n FROM (SELECT n FROM unnest(ns) AS n ORDER BY records[n] OFFSET 0) AS s
-            WHERE (SELECT m.state = 'READY' AND m.sequence_instance_id IS NULL FROM @extschema@.sequenced_message m WHERE m.id = records[s.n] FOR UPDATE));
+            SELECT n FROM unnest(ns) AS n
+            WHERE (
+                SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.id = records[n] AND (m.state = 'READY' AND m.sequence_instance_id IS NULL) IS TRUE FOR UPDATE SKIP LOCKED));
     ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         ns := @extschema@._inbox_find_runs(instances, records, ns);
     ELSE
