@@ -264,3 +264,25 @@ fn plans_for_a_small_table_use_its_indexes() {
     assert_eq!(session.value::<String>("SHOW enable_seqscan", &[]), "on");
     session.rollback();
 }
+
+/// Falling back is silent. A change of the tables in `sql` that the library does not follow would only make it slow.
+#[test]
+fn unchanged_tables_need_no_fallback() {
+    for install in [
+        "",
+        "VERSION '0.4.0'",
+        "VERSION '0.1.0'; ALTER EXTENSION sequential_inbox UPDATE",
+    ] {
+        let database = Database::bare();
+        database.execute(&format!("CREATE EXTENSION sequential_inbox {install}"));
+        let mut session = warm(&database);
+        session.run("SELECT inbox_declare_sequence('line', ordering => 'arrival'); SET track_functions = 'pl'");
+        session.run("BEGIN; SELECT deliver('new'), inbox_receive('line', 'm', 'c')");
+        let fallbacks = "SELECT count(*) FROM pg_stat_xact_user_functions
+                         WHERE funcname ~ '^_inbox_(receive|claim_(plain|sequenced|batch))$'";
+        assert_eq!(session.value::<i64>(fallbacks, &[]), 0, "{install}");
+        session.run(&format!("{SWAP_KEY}; SELECT inbox_claim('billing', 'm')"));
+        assert_eq!(session.value::<i64>(fallbacks, &[]), 1, "{install}");
+        session.rollback();
+    }
+}
