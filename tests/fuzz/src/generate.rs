@@ -1,10 +1,13 @@
 //! Random histories.
+//!
+//! Each history uses only a few messages and a random subset of the actions. A fault that needs five
+//! particular calls is then far more likely than if every history drew from everything.
 
 use fastrand::Rng;
 
-use crate::history::{
-    ARRIVALS, CONDITIONS, CONTEXTS, Call, Context, History, Message, PLAIN, POSITIONS,
-    READ_COMMITTED, Step, Wait,
+use crate::{
+    history::{Call, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
+    message::{CONTEXTS, Context, Delivery, FAMILIES, Message, NO_CONTEXT, Ordering},
 };
 
 /// Dead letters are kept for 30 days. Histories are shorter, so none may vanish.
@@ -23,40 +26,85 @@ const VARIANTS: [&str; 6] = [
 /// How often sessions meet in a history.
 const RUSHES: usize = 3;
 
-/// In one of so many histories, the sessions repeat their calls without a pause.
-const HISTORIES_UNTIL_STORM: u64 = 4;
+/// The calls of a history with a single session.
+const SOLO_CALLS: usize = 30;
+
+/// The functions and options that the inbox under test has.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Api {
+    /// Those of version 0.4.0, whose known faults show what the fuzzer can find.
+    Old,
+    /// All.
+    Current,
+}
+
+/// Makes a call about a message.
+type Action = fn(&mut Generator, &'static Message) -> Call;
+
+/// The actions of all versions, with their weights.
+const ACTIONS: &[(usize, Action)] = &[
+    (6, Generator::receive),
+    (2, Generator::claim),
+    (4, Generator::next),
+    (4, Generator::fail),
+    (2, |it, message| Call::FailStored(message, it.retry_after())),
+    (2, |_, message| Call::Operate("inbox_retry", message)),
+    (2, |_, message| Call::Operate("inbox_force", message)),
+    (2, |_, message| Call::Operate("inbox_skip", message)),
+    (2, Generator::manage),
+    (2, Generator::declare),
+    (1, Generator::inspect),
+];
+
+/// The actions of the consumer protocol.
+const PROTOCOL: &[(usize, Action)] = &[
+    (6, |it, message| it.deliver(message, Via::Take)),
+    (4, |it, message| it.deliver(message, Via::Put)),
+    (4, Generator::record_failure),
+    (5, Generator::poll),
+];
 
 struct Generator {
     rng: Rng,
-    /// The messages of the current rush. They are few, so that sessions get in each other's way.
+    api: Api,
+    /// The current messages. They are few, so that sessions get in each other's way.
     messages: Vec<&'static Message>,
-    contexts: &'static [Context],
+    actions: Vec<Action>,
+    /// Whether the same id is sent in several contexts.
+    mixes_contexts: bool,
+    /// Whether streams also get messages without a context. Only the protocol knows these as the same ones.
+    omits_contexts: bool,
     days_left: u8,
 }
 
 /// Returns the history of a seed: always the same one.
-pub fn history(seed: u64, sessions: usize) -> History {
-    let rng = Rng::with_seed(seed);
+pub fn history(seed: u64, sessions: usize, api: Api) -> History {
+    let mut rng = Rng::with_seed(seed);
     let mut generator = Generator {
+        mixes_contexts: rng.bool(),
+        omits_contexts: api == Api::Current && rng.u8(..5) == 0,
         rng,
+        api,
         messages: Vec::new(),
-        contexts: &CONTEXTS,
+        actions: Vec::new(),
         days_left: MOST_DAYS,
     };
     let mut history = History::new();
-    if seed.is_multiple_of(HISTORIES_UNTIL_STORM) {
-        // A message that changes its context is an error, which would end the storm.
-        generator.contexts = &CONTEXTS[..1];
-        generator.choose_messages(&[PLAIN, PLAIN, CONDITIONS, POSITIONS, ARRIVALS]);
-        generator.add_past(&mut history);
-        generator.add_storm(&mut history, sessions);
-        return history;
-    }
-    for _ in 0..RUSHES {
-        generator.choose_messages(&[PLAIN, CONDITIONS, CONDITIONS, POSITIONS, ARRIVALS]);
-        generator.add_past(&mut history);
-        generator.add_rush(&mut history, sessions);
-        generator.add_pause(&mut history);
+    match seed % 8 {
+        0 => {
+            // A message that changes its context is an error, which would end the storm.
+            generator.mixes_contexts = false;
+            generator.add_past(&mut history);
+            generator.add_storm(&mut history, sessions);
+        }
+        1..5 => {
+            for _ in 0..RUSHES {
+                generator.add_past(&mut history);
+                generator.add_rush(&mut history, sessions);
+                generator.add_pause(&mut history);
+            }
+        }
+        _ => generator.add_solo(&mut history),
     }
     history
 }
@@ -70,27 +118,98 @@ impl Generator {
         from[self.rng.usize(..from.len())]
     }
 
-    fn choose_messages(&mut self, families: &[&'static [Message]]) {
-        let family = self.pick(families);
-        self.messages = family.iter().collect();
-        self.rng.shuffle(&mut self.messages);
-        let count = self.pick(&[1, 1, 2, 2, 3]);
+    fn choose_messages(&mut self, counts: &[usize]) {
+        let has_option = |it: &Message| it.keeps_order() || it.starts_anywhere();
+        let mut families = [FAMILIES, &FAMILIES[..1]].concat();
+        families.retain(|family| self.api == Api::Current || !family.iter().any(has_option));
+        self.messages = self.pick(&families).iter().collect();
+        // Without the first messages of a sequence, all others only wait.
+        if self.rng.bool() {
+            self.rng.shuffle(&mut self.messages);
+        }
+        let count = self.pick(counts);
         self.messages.truncate(count);
     }
 
-    /// What happened to the messages before.
+    fn choose_actions(&mut self) {
+        let has_protocol = self.api == Api::Current && !self.one_in(4);
+        let protocol = if has_protocol { PROTOCOL } else { &[] };
+        self.actions = vec![protocol.first().unwrap_or(&ACTIONS[0]).1; 2];
+        for (actions, left_out) in [(ACTIONS, 2), (protocol, 4)] {
+            for &(weight, action) in actions {
+                if !self.one_in(left_out) {
+                    self.actions.extend(vec![action; weight]);
+                }
+            }
+        }
+    }
+
+    /// A long life of a few messages, mostly in one session, in which instances end and claims expire.
+    fn add_solo(&mut self, history: &mut History) {
+        self.choose_messages(&[3, 3, 4, 6]);
+        self.choose_actions();
+        // Only an instance that exists can be busy.
+        if !self.messages[0].is_plain() && self.rng.bool() {
+            history.push((
+                0,
+                Step::Call(Call::Open(self.messages[0].owner, CONTEXTS[0])),
+            ));
+        }
+        if self.one_in(3) {
+            self.add_handler(history);
+        }
+        for _ in 0..SOLO_CALLS {
+            let call = match self.rng.u8(..100) {
+                0..6 => {
+                    let days = self.pick(&[1, 5, 11, 11]);
+                    history.extend(self.pass_time(days).map(|step| (0, step)));
+                    Call::Housekeeping
+                }
+                6..10 => self.call_outside_transaction(),
+                10 if self.api == Api::Current && self.one_in(3) => Call::Reset,
+                11..16 => {
+                    self.add_handler(history);
+                    self.call()
+                }
+                _ => self.call(),
+            };
+            history.push((0, Step::Call(call)));
+        }
+    }
+
+    /// A transaction that stays open while another session puts or polls.
+    fn add_handler(&mut self, history: &mut History) {
+        history.extend([
+            (1, Step::Begin(READ_COMMITTED)),
+            (1, Step::Call(self.call())),
+        ]);
+        for _ in 0..self.rng.u8(1..3) {
+            let message = self.pick(&self.messages.clone());
+            let call = match (self.api, self.one_in(3)) {
+                (Api::Old, _) => self.call(),
+                (_, true) => self.poll(message),
+                (_, false) => self.deliver(message, Via::Put),
+            };
+            history.push((0, Step::Call(call)));
+        }
+        history.push((1, self.pick(&[Step::Commit, Step::Rollback])));
+    }
+
+    /// Chooses messages, and what happened to them before.
     fn add_past(&mut self, history: &mut History) {
+        self.choose_messages(&[1, 2, 2, 3, 3]);
+        self.choose_actions();
         for message in self.messages.clone() {
-            let context = self.context();
-            let call = match self.rng.u8(..8) {
-                0 => continue,
-                1..3 => Call::Deliver(message, context, Wait::Yes),
-                _ => Call::Fail(message, context, self.pick(&[None, Some(0)])),
+            let call = match self.rng.u8(..10) {
+                0..3 => continue,
+                3..5 => self.receive(message),
+                5 if self.api == Api::Current => self.deliver(message, Via::Put),
+                _ => self.fail(message),
             };
             history.push((0, Step::Call(call)));
         }
         // The first ones seal the claims, and the others pack them.
-        for _ in 0..self.pick(&[0, 0, 1, 2, 3, 4, 5, 6]) {
+        for _ in 0..self.pick(&[0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6]) {
             history.push((0, Step::Call(Call::Housekeeping)));
         }
     }
@@ -125,9 +244,9 @@ impl Generator {
     /// Prefers calls that change a row while others look for it.
     fn repeated_call(&mut self) -> Call {
         let message = self.pick(&self.messages.clone());
-        match self.rng.u8(..8) {
+        match self.rng.u8(..10) {
             0..2 if message.is_plain() => Call::Annotate(message),
-            0..4 => Call::Deliver(message, self.context(), Wait::Yes),
+            2..4 => self.receive(message),
             4 => Call::Operate("inbox_retry", message),
             5 => Call::FailStored(message, self.pick(&[None, Some(0)])),
             _ => self.call(),
@@ -154,7 +273,7 @@ impl Generator {
 
     fn transaction(&mut self) -> Vec<Step> {
         match self.rng.u8(..20) {
-            0 => return vec![Step::Call(Call::Housekeeping)],
+            0 => return vec![Step::Call(self.call_outside_transaction())],
             1 if self.rng.bool() => return self.pass_time(5).into_iter().collect(),
             2..6 => return vec![Step::Call(self.call())],
             _ => {}
@@ -187,61 +306,138 @@ impl Generator {
 
     fn call(&mut self) -> Call {
         let message = self.pick(&self.messages.clone());
-        let context = self.context();
-        let retry = self.pick(&[None, Some(0), Some(0), Some(5)]);
-        match self.rng.u8(..100) {
-            0 => Call::Check,
-            1..4 => Call::LookUp(message),
-            4..7 if message.is_plain() => Call::Annotate(message),
-            4..7 => self.open(),
-            7..35 => {
-                let wait = if self.one_in(5) { Wait::No } else { Wait::Yes };
-                Call::Deliver(message, context, wait)
-            }
-            35..38 if message.is_plain() => Call::DeliverBatch(message.owner),
-            35..55 => self.next(message, context),
-            55..70 => Call::Fail(message, context, retry),
-            70..77 => Call::FailStored(message, retry),
-            77..90 => {
-                let function =
-                    self.pick(&["inbox_retry", "inbox_retry", "inbox_force", "inbox_skip"]);
-                Call::Operate(function, message)
-            }
-            _ if message.is_plain() => Call::Release(message),
-            90..95 => {
-                let function = self.pick(&["inbox_skip_gap", "inbox_force_all", "inbox_close"]);
-                // Only positions have gaps.
-                let function = if message.owner != "p" && function == "inbox_skip_gap" {
-                    "inbox_close"
-                } else {
-                    function
-                };
-                Call::Manage(function, message.owner, context)
-            }
-            _ if message.owner == "a" => Call::Declare("a", self.pick(&VARIANTS[..3])),
-            _ if message.owner == "p" => Call::Declare("p", self.pick(&VARIANTS[..5])),
-            _ => Call::Declare("s", self.pick(&VARIANTS)),
-        }
+        self.pick(&self.actions.clone())(self, message)
     }
 
-    /// Calls for a sequence whose declaration changes as long as it has no instance.
-    fn open(&mut self) -> Call {
-        match self.rng.bool() {
-            true => Call::Open("q", self.context()),
-            false => Call::Declare("q", self.pick(&["strict", "numbered", "dropped"])),
+    fn call_outside_transaction(&mut self) -> Call {
+        let message = self.pick(&self.messages.clone());
+        match (self.api, self.rng.u8(..4)) {
+            (Api::Current, 0) => Call::RunHousekeeping,
+            (Api::Current, 1) => Call::TakeWithoutDone(self.delivery(message)),
+            _ => Call::Housekeeping,
         }
     }
 
     fn context(&mut self) -> Context {
-        let is_other = self.one_in(3);
-        self.contexts[usize::from(is_other) % self.contexts.len()]
+        CONTEXTS[usize::from(self.mixes_contexts && self.one_in(3))]
     }
 
-    fn next(&mut self, message: &'static Message, context: Context) -> Call {
+    fn delivery(&mut self, message: &'static Message) -> Delivery {
+        let may_have_none = self.omits_contexts && message.is_untyped();
+        match message.is_plain() || may_have_none && self.one_in(5) {
+            true => (message, NO_CONTEXT),
+            false => (message, self.context()),
+        }
+    }
+
+    fn deliver(&mut self, message: &'static Message, via: Via) -> Call {
+        let via = match via {
+            Via::Claim(_) | Via::Receive(_) if self.omits_contexts => Via::Take,
+            _ => via,
+        };
+        let has_batch = match via {
+            Via::Claim(_) => message.is_plain(),
+            _ => self.api == Api::Current,
+        };
+        if !has_batch || !self.one_in(4) {
+            return Call::Deliver(self.delivery(message), via);
+        }
+        let mut messages = self.messages.clone();
+        messages.retain(|it| it.owner == message.owner);
+        // Set-based code needs distinct messages in order.
+        let is_clean = self.rng.bool();
+        let batch = [0, 1, 2].map(|index| {
+            let any = self.pick(&messages);
+            self.delivery(messages.get(index).filter(|_| is_clean).unwrap_or(&any))
+        });
+        Call::DeliverBatch(batch, via)
+    }
+
+    fn wait(&mut self) -> Wait {
+        if self.one_in(5) { Wait::No } else { Wait::Yes }
+    }
+
+    fn claim(&mut self, message: &'static Message) -> Call {
+        let wait = self.wait();
+        self.deliver(message, Via::Claim(wait))
+    }
+
+    fn receive(&mut self, message: &'static Message) -> Call {
+        let wait = self.wait();
+        match message.is_plain() {
+            true => self.deliver(message, Via::Claim(wait)),
+            false => self.deliver(message, Via::Receive(wait)),
+        }
+    }
+
+    fn retry_after(&mut self) -> Option<u8> {
+        self.pick(&[None, None, Some(0), Some(0), Some(0), Some(5)])
+    }
+
+    fn fail(&mut self, message: &'static Message) -> Call {
+        if self.omits_contexts {
+            return self.record_failure(message);
+        }
+        let delivery = self.delivery(message);
+        if self.api == Api::Current && self.one_in(4) {
+            return Call::FailAttempt(delivery, self.rng.bool());
+        }
+        match message.is_plain() || self.one_in(8) {
+            true => Call::ClaimAndFail(delivery, self.retry_after()),
+            false => Call::Fail(delivery, self.retry_after()),
+        }
+    }
+
+    fn record_failure(&mut self, message: &'static Message) -> Call {
+        use Retry::{Later, Never, Now, Transient};
+        let retry = self.pick(&[Now, Now, Later, Never, Transient]);
+        Call::RecordFailure(self.delivery(message), retry)
+    }
+
+    fn poll(&mut self, message: &'static Message) -> Call {
+        Call::Poll(Poll {
+            owner: message.owner,
+            max_messages: self.pick(&[1, 2, 100]),
+            expires: !self.one_in(3),
+            max_attempts: self.pick(&[1, 10]),
+            context: self.one_in(6).then(|| self.context()),
+        })
+    }
+
+    fn next(&mut self, message: &'static Message) -> Call {
         let owners = [None, Some(message.owner), Some("billing"), Some("s")];
         match self.rng.bool() && !message.is_plain() {
-            true => Call::Next(Some((message.owner, context)), None),
+            true => Call::Next(Some((message.owner, self.context())), None),
             false => Call::Next(None, self.pick(&owners)),
+        }
+    }
+
+    fn manage(&mut self, message: &'static Message) -> Call {
+        let functions = ["inbox_force_all", "inbox_close", "inbox_skip_gap"];
+        let function = match message.ordering {
+            Ordering::Plain => return Call::Release(message),
+            Ordering::Position => self.pick(&functions),
+            _ => self.pick(&functions[..2]),
+        };
+        Call::Manage(function, message.owner, self.context())
+    }
+
+    fn declare(&mut self, message: &'static Message) -> Call {
+        match message.ordering {
+            // The declaration of "q" changes as long as it has no instance.
+            Ordering::Plain if self.rng.bool() => Call::Open("q", self.context()),
+            Ordering::Plain => Call::Declare("q", self.pick(&["strict", "numbered", "dropped"])),
+            Ordering::Conditions => Call::Declare(message.owner, self.pick(&VARIANTS)),
+            _ => Call::Declare(message.owner, self.pick(&VARIANTS[..5])),
+        }
+    }
+
+    fn inspect(&mut self, message: &'static Message) -> Call {
+        match self.rng.u8(..8) {
+            0 => Call::Check,
+            1 if self.api == Api::Current => Call::Metrics,
+            2..5 if message.is_plain() => Call::Annotate(message),
+            _ => Call::LookUp(message),
         }
     }
 }

@@ -4,8 +4,11 @@
 //! history. At the end, all open messages are processed. If a history breaks a guarantee, the
 //! fuzzer shortens it and prints it as SQL.
 
+mod finish;
 pub mod generate;
 pub mod history;
 pub mod judge;
+pub mod message;
 pub mod run;
+mod sql;
 pub mod world;

@@ -15,6 +15,12 @@ struct Arguments {
     /// The seed of the first history. The next one has the next number.
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Stop after so many histories.
+    #[arg(long)]
+    histories: Option<u64>,
+    /// Go on after a violation, and print a history for each broken guarantee.
+    #[arg(long)]
+    keep_going: bool,
     /// "extension", or an SQL file that installs the inbox.
     #[arg(long, default_value = "extension")]
     install: PathBuf,
@@ -25,8 +31,10 @@ struct Arguments {
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
+    let histories = arguments.histories.unwrap_or(u64::MAX);
     let summary = fuzz(&Options {
-        seed: arguments.seed,
+        seeds: arguments.seed..arguments.seed.saturating_add(histories),
+        keep_going: arguments.keep_going,
         duration: Duration::from_secs(arguments.seconds),
         install: Some(arguments.install).filter(|file| file.as_os_str() != "extension"),
         dsn: arguments.dsn,
@@ -35,11 +43,11 @@ fn main() -> anyhow::Result<ExitCode> {
         "{} histories with {} steps",
         summary.histories, summary.steps
     );
-    Ok(match summary.violation {
-        None => ExitCode::SUCCESS,
-        Some(violation) => {
-            println!("{violation}");
-            ExitCode::FAILURE
-        }
+    for violation in summary.violations.values() {
+        println!("{violation}");
+    }
+    Ok(match summary.violations.is_empty() {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::FAILURE,
     })
 }

@@ -1,24 +1,25 @@
 //! Runs histories until time is up or one breaks a guarantee.
 
 use std::{
+    cell::RefCell,
+    collections::BTreeMap,
     fmt::Write,
     fs,
+    ops::Range,
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
-    },
+    rc::Rc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result};
 use throwaway_cluster::Cluster;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, LocalSet};
 use tokio_postgres::Config;
 
 use crate::{
-    generate,
-    history::{Audit, Call, History, Message, PLAIN, Wait},
+    finish::finish,
+    generate::{self, Api},
+    history::History,
     judge::{self, Violation},
     world::{End, World, connect},
 };
@@ -35,10 +36,12 @@ const HISTORIES_UNTIL_VACUUM: usize = 100;
 /// What to test, and for how long.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The seed of the first history. The next one has the next number.
-    pub seed: u64,
-    /// When to stop.
+    /// The seeds of the histories.
+    pub seeds: Range<u64>,
+    /// When to stop, even if seeds are left.
     pub duration: Duration,
+    /// Whether to go on after a violation, and look for other ones.
+    pub keep_going: bool,
     /// The file that installs the inbox. Without it, the extension is created.
     pub install: Option<PathBuf>,
     /// A server with `track_commit_timestamp`, `deadlock_timeout = '15ms'` and without autovacuum.
@@ -53,19 +56,44 @@ pub struct Summary {
     pub histories: usize,
     /// How many steps they had.
     pub steps: usize,
-    /// The shortest history that breaks a guarantee, as SQL.
-    pub violation: Option<String>,
+    /// For each broken guarantee, a shortened history as SQL.
+    pub violations: BTreeMap<String, String>,
+}
+
+/// What the worlds of a run share.
+struct Search {
+    options: Options,
+    api: Api,
+    start: Instant,
+    summary: RefCell<Summary>,
 }
 
 /// Runs histories until time is up or one breaks a guarantee.
 pub fn fuzz(options: &Options) -> Result<Summary> {
-    let cluster = match options.dsn {
+    on_server(options.dsn.clone(), async |config| {
+        run_worlds(options, config).await
+    })
+}
+
+/// Runs given histories, and returns the guarantee that each one breaks.
+pub fn replay(file: Option<PathBuf>, histories: &[History]) -> Result<Vec<Option<String>>> {
+    on_server(None, async |config| {
+        install(file, &config).await?;
+        let mut world = World::open(copy_database(&config, 0).await?, SESSIONS).await?;
+        let mut rules = Vec::new();
+        for history in histories {
+            rules.push(examine(&mut world, history).await?.err().map(|it| it.rule));
+        }
+        Ok(rules)
+    })
+}
+
+fn on_server<T>(dsn: Option<String>, work: impl AsyncFnOnce(Config) -> Result<T>) -> Result<T> {
+    let cluster = match dsn {
         Some(_) => None,
         None => Some(start_server()?),
     };
-    let dsn = options
-        .dsn
-        .clone()
+    let dsn = dsn
         .or(cluster.as_ref().map(Cluster::dsn))
         .unwrap_or_default();
     let mut config: Config = dsn.parse()?;
@@ -76,7 +104,7 @@ pub fn fuzz(options: &Options) -> Result<Summary> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(run_worlds(options, config))
+    LocalSet::new().block_on(&runtime, work(config))
 }
 
 fn start_server() -> Result<Cluster> {
@@ -95,43 +123,32 @@ fn start_server() -> Result<Cluster> {
 }
 
 async fn run_worlds(options: &Options, config: Config) -> Result<Summary> {
-    install(options, &config).await?;
-    let seed = Arc::new(AtomicU64::new(options.seed));
-    let steps = Arc::new(AtomicUsize::new(0));
-    let deadline = Instant::now() + options.duration;
+    let api = install(options.install.clone(), &config).await?;
+    let search = Rc::new(Search {
+        options: options.clone(),
+        api,
+        start: Instant::now(),
+        summary: RefCell::default(),
+    });
     let mut worlds = JoinSet::new();
     for number in 0..WORLDS {
         let world = World::open(copy_database(&config, number).await?, SESSIONS).await?;
-        worlds.spawn(search(
-            world,
-            Arc::clone(&seed),
-            Arc::clone(&steps),
-            deadline,
-        ));
+        worlds.spawn_local(Rc::clone(&search).run(world));
     }
-
-    let mut violation = None;
     while let Some(world) = worlds.join_next().await {
-        violation = world??;
-        if violation.is_some() {
-            break;
-        }
+        world??;
     }
-    Ok(Summary {
-        histories: (seed.load(Ordering::Relaxed) - options.seed) as usize,
-        steps: steps.load(Ordering::Relaxed),
-        violation,
-    })
+    Ok(search.summary.take())
 }
 
 /// Creates the database that the others are copied from.
-async fn install(options: &Options, config: &Config) -> Result<()> {
+async fn install(file: Option<PathBuf>, config: &Config) -> Result<Api> {
     let server = connect(config).await?;
     server
         .batch_execute("DROP DATABASE IF EXISTS inbox_fuzz")
         .await?;
     server.batch_execute("CREATE DATABASE inbox_fuzz").await?;
-    let install = match &options.install {
+    let install = match &file {
         Some(file) => {
             fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?
         }
@@ -145,7 +162,15 @@ async fn install(options: &Options, config: &Config) -> Result<()> {
     database
         .batch_execute(include_str!("setup.sql"))
         .await
-        .context("running setup.sql")
+        .context("running setup.sql")?;
+    let is_old = database
+        .query_one("SELECT to_regprocedure('inbox_done()') IS NULL", &[])
+        .await?;
+    Ok(if is_old.get(0) {
+        Api::Old
+    } else {
+        Api::Current
+    })
 }
 
 async fn copy_database(config: &Config, number: u64) -> Result<Config> {
@@ -160,30 +185,48 @@ async fn copy_database(config: &Config, number: u64) -> Result<Config> {
     Ok(config.clone().dbname(&name).clone())
 }
 
-/// Runs histories in one world. Returns the report of the first one that breaks a guarantee.
-async fn search(
-    mut world: World,
-    next_seed: Arc<AtomicU64>,
-    steps: Arc<AtomicUsize>,
-    deadline: Instant,
-) -> Result<Option<String>> {
-    for count in 1.. {
-        if Instant::now() > deadline {
-            break;
+impl Search {
+    fn next_seed(&self) -> Option<u64> {
+        let mut summary = self.summary.borrow_mut();
+        let goes_on = self.options.keep_going || summary.violations.is_empty();
+        if !goes_on || self.start.elapsed() > self.options.duration {
+            return None;
         }
-        let seed = next_seed.fetch_add(1, Ordering::Relaxed);
-        let history = generate::history(seed, SESSIONS);
-        if let Err(violation) = examine(&mut world, &history).await? {
-            let first = report(&world, &violation);
-            let shortest = shrink(&mut world, history, &violation.rule).await?;
-            return Ok(Some(format!("Seed {seed}: {}", shortest.unwrap_or(first))));
-        }
-        steps.fetch_add(world.lines().len(), Ordering::Relaxed);
-        if count % HISTORIES_UNTIL_VACUUM == 0 {
-            world.vacuum().await?;
-        }
+        let seed = self.options.seeds.clone().nth(summary.histories)?;
+        summary.histories += 1;
+        Some(seed)
     }
-    Ok(None)
+
+    /// Runs histories in one world.
+    async fn run(self: Rc<Self>, mut world: World) -> Result<()> {
+        for count in 1.. {
+            let Some(seed) = self.next_seed() else { break };
+            let history = generate::history(seed, SESSIONS, self.api);
+            let verdict = examine(&mut world, &history).await?;
+            self.summary.borrow_mut().steps += world.lines().len();
+            if let Err(violation) = verdict
+                && !self
+                    .summary
+                    .borrow()
+                    .violations
+                    .contains_key(&violation.rule)
+            {
+                self.note(seed, &violation.rule, &report(&world, &violation));
+                if let Some(shortest) = shrink(&mut world, history, &violation.rule).await? {
+                    self.note(seed, &violation.rule, &shortest);
+                }
+            }
+            if count % HISTORIES_UNTIL_VACUUM == 0 {
+                world.vacuum().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&self, seed: u64, rule: &str, report: &str) {
+        let violations = &mut self.summary.borrow_mut().violations;
+        violations.insert(rule.to_owned(), format!("Seed {seed}: {report}"));
+    }
 }
 
 /// Runs a history to its end, and judges it.
@@ -202,77 +245,10 @@ async fn examine(world: &mut World, history: &History) -> Result<Result<(), Viol
     Ok(judge::judge(world.lines(), &world.answers().await?))
 }
 
-/// Processes all open messages, as consumers and operators would.
-async fn finish(world: &mut World) -> Result<()> {
-    let calls: Vec<Call> = world
-        .lines()
-        .iter()
-        .filter_map(|line| line.step.call())
-        .collect();
-    if calls
-        .iter()
-        .any(|call| matches!(call, Call::Declare("s" | "p" | "a", _)))
-    {
-        drain(world).await?;
-        world.call(Call::Audit(Audit::Drained)).await?;
-        world.call(Call::Declare("s", "strict")).await?;
-        world.call(Call::Declare("p", "strict")).await?;
-        world.call(Call::Declare("a", "strict")).await?;
-    }
-    let delivered = delivered(&calls);
-    let answers = world.answers().await?;
-    for message in &delivered {
-        let is_acknowledged = answers.iter().any(|answer| {
-            let call = world.lines()[answer.line].step.call();
-            call.is_some_and(|call| judge::acknowledges(&call, &answer.result, message))
-        });
-        if !is_acknowledged {
-            world.call(Call::Deliver(message, "c1", Wait::Yes)).await?;
-        }
-    }
-    drain(world).await?;
-    if !world.call(Call::Audit(Audit::Drained)).await?.is_empty() {
-        world.call(Call::ForceRest).await?;
-        drain(world).await?;
-    }
-    world.call(Call::Audit(Audit::Forced)).await?;
-    for message in delivered {
-        world.call(Call::Deliver(message, "c1", Wait::Yes)).await?;
-    }
-    Ok(())
-}
-
-/// The messages that the broker has delivered.
-fn delivered(calls: &[Call]) -> Vec<&'static Message> {
-    let mut delivered: Vec<&'static Message> = Vec::new();
-    for call in calls {
-        match *call {
-            Call::Deliver(message, ..) | Call::Fail(message, ..) => delivered.push(message),
-            Call::DeliverBatch(owner) => {
-                delivered.extend(PLAIN.iter().filter(|it| it.owner == owner))
-            }
-            _ => {}
-        }
-    }
-    delivered.sort_by_key(|message| (message.kind, message.id));
-    delivered.dedup();
-    delivered
-}
-
-/// Processes messages from the inbox until there are none. The limit ends an endless loop.
-async fn drain(world: &mut World) -> Result<()> {
-    for _ in 0..100 {
-        if world.call(Call::Next(None, None)).await?.is_empty() {
-            break;
-        }
-    }
-    Ok(())
-}
-
 /// Removes steps as long as the same guarantee is still broken. Returns the last report.
 async fn shrink(world: &mut World, mut history: History, rule: &str) -> Result<Option<String>> {
     let mut shortest = None;
-    let mut size = history.len();
+    let mut size = history.len() / 2;
     while size > 0 {
         let mut is_shorter = false;
         let mut start = 0;
@@ -288,7 +264,7 @@ async fn shrink(world: &mut World, mut history: History, rule: &str) -> Result<O
                 _ => start += size,
             }
         }
-        if !is_shorter {
+        if !is_shorter || size > 1 {
             size /= 2;
         }
     }

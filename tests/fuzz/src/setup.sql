@@ -8,6 +8,7 @@ CREATE SCHEMA fuzz;
 -- The results of all calls. Each row is written in the transaction of the call, so only committed answers remain. If
 -- the inbox has returned "process" or "true", the row is also the effect of the handler.
 CREATE TABLE fuzz.answer (
+    number    bigserial,
     line      integer,
     result    text,
     called_at timestamptz DEFAULT statement_timestamp(),
@@ -15,6 +16,41 @@ CREATE TABLE fuzz.answer (
     xid       xid8 DEFAULT pg_current_xact_id(),
     snapshot  pg_snapshot DEFAULT pg_current_snapshot()
 );
+
+-- Ends the handler of inbox_take(), and passes its answer on.
+CREATE FUNCTION fuzz.done(answer anyelement) RETURNS anyelement
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM inbox_done();
+    RETURN answer;
+END $$;
+
+-- Some answers do not tell a duplicate from a stored message. This adds a word if this transaction has written the message's record.
+CREATE FUNCTION fuzz.outcome(answer anyelement, type text, key text) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN concat_ws(' ', answer::text, (
+        SELECT CASE WHEN to_jsonb(m) ->> 'invalid' IS NOT NULL THEN 'invalid' WHEN m.rejected THEN 'rejected'
+            WHEN m.state::text = 'INCOMING' THEN 'incoming' ELSE 'stored' END
+        FROM sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND m.state <> 'SKIPPED'
+          AND pg_xact_status(m.xmin::text::xid8) = 'in progress'));
+END $$;
+
+CREATE FUNCTION fuzz.outcomes(answers anyarray, types text[], keys text[]) RETURNS SETOF text
+LANGUAGE plpgsql AS $$
+BEGIN
+    FOR n IN 1 .. cardinality(keys) LOOP
+        RETURN NEXT n - 1 || ' ' || fuzz.outcome(answers[n], types[n], keys[n]);
+    END LOOP;
+END $$;
+
+-- Dead letters with a substitute id are second copies of a message, which the judge has already seen. They stay where they are.
+CREATE VIEW fuzz.unfinished (id, it) AS
+SELECT m.id, concat_ws(' ', m.message_type, m.idempotence_id, coalesce(i.context_id, '-'),
+    CASE WHEN m.next_attempt_at <= now() THEN 'READY' ELSE m.state END)
+FROM sequenced_message m LEFT JOIN sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state <> 'SKIPPED' AND m.idempotence_id NOT LIKE 'invalid:%';
 
 -- Makes random ones of these calls until time is up, each in its own transaction. Answers that only say that nothing has
 -- changed are stored once. After an error, the setting fuzz.line has the line of the call.
@@ -36,7 +72,7 @@ BEGIN
         EXIT WHEN called > deadline;
         snapshot := pg_current_snapshot();
         FOR answer IN EXECUTE calls[place] LOOP
-            IF answer <> previous[place] OR answer !~ '(false|duplicate|in_flight|[A-Z]{5,})$' THEN
+            IF answer <> previous[place] OR answer !~ '(false|duplicate|ignored|in_flight|[A-Z]{5,})$' THEN
                 INSERT INTO fuzz.answer (line, called_at, snapshot, result) VALUES (lines[place], called, snapshot, answer);
                 previous[place] := answer;
             END IF;
@@ -90,8 +126,11 @@ END $$;
 CREATE TRIGGER end_dump BEFORE INSERT OR UPDATE ON inbox_claim_ring FOR EACH ROW EXECUTE FUNCTION fuzz.end_dump();
 CREATE TRIGGER end_dump BEFORE INSERT OR UPDATE ON inbox_claim_run FOR EACH ROW EXECUTE FUNCTION fuzz.end_dump();
 
--- Declares a sequence, or drops it. Sequence "s" is ordered by conditions, and sequence "p" by position, and sequence "a" by
--- arrival. The judge expects the order of the variant "strict". Sequence "q" has no messages, and its variant "numbered" is ordered by position.
+-- Declares a sequence, or drops it. The judge expects the order of the variant "strict".
+--
+--     conditions   s; k with keepOrder; q has no messages, and its variant "numbered" is ordered by position
+--     position     p ends; z is a stream; j is a stream with startAnywhere
+--     arrival      a has types; u has none
 CREATE FUNCTION fuzz.declare(sequence text, variant text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -102,7 +141,10 @@ DECLARE
             {"type": "C", "releaseCondition": {"and": [{"predecessor": "A"}, {"predecessor": "B"}]}},
             {"type": "D", "optional": true}]'
         WHEN 'p' THEN '[{"type": "E"}, {"type": "F", "final": true}]'
-        WHEN 'a' THEN '[{"type": "G"}]'
+        WHEN 'k' THEN '[{"type": "H"}, {"type": "K", "releaseCondition": {"predecessor": "H"}, "keepOrder": true}]'
+        WHEN 'z' THEN '[{"type": "z"}]'
+        WHEN 'j' THEN '[{"type": "j", "startAnywhere": true}]'
+        WHEN 'a' THEN '[{"type": "G"}, {"type": "I"}]'
         ELSE '[]'
     END;
 BEGIN
@@ -111,18 +153,19 @@ BEGIN
         RETURN;
     ELSIF variant = 'unordered' THEN
         messages := (SELECT jsonb_agg(message - 'releaseCondition') FROM jsonb_array_elements(messages) AS message);
-    ELSIF variant = 'shorter' THEN
+    ELSIF variant = 'shorter' AND sequence <> 'j' THEN
         messages := messages - -1;
     END IF;
     PERFORM inbox_declare_sequence(
         sequence, '10 days', messages,
-        ordering => CASE WHEN sequence = 'p' OR variant = 'numbered' THEN 'position' WHEN sequence = 'a' THEN 'arrival'
+        ordering => CASE WHEN sequence IN ('p', 'z', 'j') OR variant = 'numbered' THEN 'position' WHEN sequence IN ('a', 'u') THEN 'arrival'
             ELSE 'conditions' END,
         on_failure => CASE variant WHEN 'skip' THEN 'skip' ELSE 'block' END,
         recording_until => CASE variant WHEN 'recording' THEN 'infinity'::timestamptz END);
 END $$;
 
-SELECT fuzz.declare(sequence, 'strict') FROM unnest('{s,p,a,q}'::text[]) AS sequence;
+SELECT fuzz.declare(sequence, 'strict') FROM unnest('{s,q,p,z,a,u}'::text[]) AS sequence;
+SELECT fuzz.declare(sequence, 'strict') FROM unnest('{k,j}'::text[]) AS sequence WHERE to_regprocedure('inbox_done()') IS NOT NULL;
 
 -- Copies of all tables as they are now. Each history starts from them.
 CREATE SCHEMA pristine;

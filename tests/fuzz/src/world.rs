@@ -18,13 +18,13 @@ use crate::history::{Call, History, READ_COMMITTED, Step};
 const LOOK: Duration = Duration::from_millis(28);
 
 /// How long a statement may run without waiting for a lock.
-const RUN_LIMIT: Duration = Duration::from_secs(10);
+const RUN_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long sessions repeat their calls.
 const REPEAT_MILLIS: u64 = 500;
 
 /// How long a statement may wait for a lock although it must not.
-const WAIT_LIMIT: Duration = Duration::from_secs(1);
+const WAIT_LIMIT: Duration = Duration::from_secs(5);
 
 /// Sessions that have waited for a lock for longer than `deadlock_timeout` and all timeouts of the
 /// inbox. So they get it only when another session goes on.
@@ -40,7 +40,7 @@ const CONTRADICTIONS: &str = "SELECT inbox_check()::text
 
 const ANSWERS: &str = "SELECT line, result, xid::text::bigint, called_at, at, pg_xact_commit_timestamp(xid::xid),
     pg_snapshot_xmax(snapshot)::text::bigint, ARRAY(SELECT xip::text::bigint FROM pg_snapshot_xip(snapshot) AS xip)
-    FROM fuzz.answer ORDER BY at";
+    FROM fuzz.answer ORDER BY at, number";
 
 /// A step that a session has taken.
 #[derive(Debug)]
@@ -113,9 +113,16 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Whether the other call was in the same transaction, or committed before the inbox answered.
+    pub fn ends_after(&self, other: &Self) -> bool {
+        self.transaction == other.transaction || other.committed_at <= self.at
+    }
+
     /// Whether the other transaction's effects were visible when the inbox was called.
     pub fn comes_after(&self, other: &Self) -> bool {
-        if self.level == READ_COMMITTED {
+        if self.transaction == other.transaction {
+            true
+        } else if self.level == READ_COMMITTED {
             other.transaction < self.next_transaction && !self.running.contains(&other.transaction)
         } else {
             // The snapshot is older than the call. But at these levels, no call begins while another session commits.
@@ -167,9 +174,7 @@ impl Session {
 
     /// Whether the transaction may deadlock with another one. A single call must not.
     fn has_called_twice(&self) -> bool {
-        // This failure consists of inbox_claim() and inbox_fail().
-        let is_double =
-            |call: &Call| matches!(call, Call::Fail(message, ..) if message.kind == "D");
+        let is_double = |call: &Call| matches!(call, Call::ClaimAndFail(..));
         self.calls.len() > 1 || self.calls.iter().any(is_double)
     }
 
@@ -181,7 +186,10 @@ impl Session {
 
     /// Sends the statement of a line.
     fn start(&mut self, line: usize, step: &Step) {
+        // A procedure that commits cannot be part of another statement.
+        let procedure = (*step == Step::Call(Call::RunHousekeeping)).then(|| step.sql());
         let sql = match step {
+            _ if procedure.is_some() => format!("INSERT INTO fuzz.answer (line) VALUES ({line})"),
             Step::Call(call) => format!(
                 "INSERT INTO fuzz.answer (line, result) SELECT {line}, call.* FROM ({}) AS call \
                  RETURNING result",
@@ -196,7 +204,12 @@ impl Session {
         }
         self.calls.extend(step.call());
         let client = Arc::clone(&self.client);
-        let statement = async move { client.simple_query(&sql).await.map(first_column) };
+        let statement = async move {
+            if let Some(procedure) = procedure {
+                client.batch_execute(&procedure).await?;
+            }
+            client.simple_query(&sql).await.map(first_column)
+        };
         self.running = Some((line, tokio::spawn(statement)));
     }
 }

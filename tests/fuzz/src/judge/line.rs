@@ -1,0 +1,126 @@
+//! Ordering by arrival, and `keepOrder`: a message waits for those that were stored before it.
+
+use super::{Event, Fate, Judge, Place, Verdict, require};
+use crate::{
+    history::{Call, Via},
+    message::{Delivery, Message, Ordering},
+    world::Answer,
+};
+
+/// A message that holds back later ones of its context.
+pub struct InLine<'a> {
+    since: Event<'a>,
+    until: Option<&'a Answer>,
+    /// Whether it may have been a dead letter when it left the line.
+    was_dead: bool,
+}
+
+impl InLine<'_> {
+    fn holds(&self, message: &Message) -> bool {
+        self.since.message == message && self.until.is_none()
+    }
+}
+
+fn has_line(message: &Message) -> bool {
+    message.ordering == Ordering::Arrival || message.keeps_order()
+}
+
+impl<'a> Judge<'a> {
+    pub(super) fn judge_line(&self, event: &Event) -> Verdict {
+        let Event {
+            message,
+            context,
+            answer,
+            ..
+        } = *event;
+        if !has_line(message)
+            || !event.is_ordered()
+            || !event.has_turn()
+            || self.is_excused(message)
+        {
+            return Ok(());
+        }
+        let line = || {
+            self.line
+                .iter()
+                .filter(|it| it.since.message.owner == message.owner && it.since.context == context)
+        };
+        let own = line().find(|it| it.holds(message)).map(|it| it.since);
+        line()
+            .take_while(|it| !it.holds(message))
+            .try_for_each(|it| {
+                // inbox_put() does not wait, so messages of overlapping transactions have no order.
+                let arrival = own
+                    .filter(|own| own.says("incoming") || it.since.says("incoming"))
+                    .map_or(answer, |own| own.answer);
+                let (has_left, is_dead) = match it.until {
+                    Some(until) => (answer.ends_after(until), it.was_dead),
+                    None => (false, self.may_be_dead(it.since.message)),
+                };
+                // With arrival ordering, a consumer must either put its messages or take them directly.
+                let mixes_both = message.ordering == Ordering::Arrival
+                    && it.since.says("incoming")
+                    && own.map_or(event.fate == Fate::Accepted, |own| {
+                        matches!(own.call.via(), Some(Via::Take | Via::Receive(_)))
+                    });
+                let may_pass = has_left
+                    || mixes_both
+                    || !arrival.comes_after(it.since.answer)
+                    || is_dead && self.skips_failures.contains(message.owner);
+                require(may_pass, "overtakes a stored message", || {
+                    format!("{}, before {}", event.describe(), it.since.message)
+                })
+            })
+    }
+
+    fn may_be_dead(&self, message: &Message) -> bool {
+        self.due.get(message) == Some(&None) || self.leases.may_have_crashed(message)
+    }
+
+    pub(super) fn may_be_behind(&self, (message, context): Delivery) -> bool {
+        let is_in_line = |it: &Message| {
+            has_line(it) && it.owner == message.owner && self.place(it) == Place::Inbox(context)
+        };
+        has_line(message) && Message::all().any(|it| it != message && is_in_line(it))
+    }
+
+    pub(super) fn note_line(&mut self, event: &Event<'a>) {
+        let message = event.message;
+        if matches!(event.fate, Fate::Duplicate | Fate::Polled)
+            || matches!(event.call, Call::FailStored(..))
+        {
+            return;
+        }
+        let is_stored =
+            matches!(event.fate, Fate::Stored | Fate::Failed) && !event.says("rejected");
+        let was_dead = self.may_be_dead(message);
+        if let Some(place) = self.line.iter_mut().find(|it| it.holds(message)) {
+            // A claim resolves the failure, and the next failure is a new one.
+            if is_stored
+                && place.since.context == event.context
+                && !matches!(event.call, Call::ClaimAndFail(..))
+            {
+                return;
+            }
+            place.until = Some(event.answer);
+            place.was_dead = was_dead;
+        }
+        if is_stored && has_line(message) {
+            self.line.push(InLine {
+                since: *event,
+                until: None,
+                was_dead: false,
+            });
+        }
+    }
+
+    /// The messages of an ended instance lose their places.
+    pub(super) fn end_line(&mut self, messages: &[&'static Message], answer: &'a Answer) {
+        for place in &mut self.line {
+            if messages.iter().any(|it| place.holds(it)) {
+                place.until = Some(answer);
+                self.excused.insert(place.since.message);
+            }
+        }
+    }
+}

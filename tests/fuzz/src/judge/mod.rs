@@ -1,0 +1,268 @@
+//! Checks whether a history has kept the guarantees. This uses the results of the calls and the effects
+//! of the handlers, but not the code of the inbox.
+//!
+//! Operators, declarations and the end of a retention allow exceptions.
+
+mod event;
+mod leases;
+mod line;
+mod once;
+mod order;
+mod sessions;
+
+use std::collections::{HashMap, HashSet};
+
+use self::{
+    event::{Event, Fate},
+    leases::Leases,
+    line::InLine,
+    order::Stages,
+};
+use crate::{
+    history::{Audit, Call, READ_COMMITTED, Retry, Step},
+    message::{Context, Message, SEQUENCE_RETENTION, parse_delivery},
+    world::{Answer, Line},
+};
+
+/// A broken guarantee.
+#[derive(Debug)]
+pub struct Violation {
+    /// Which one. Shrinking keeps it.
+    pub rule: String,
+    /// What happened.
+    pub details: String,
+}
+
+type Verdict = Result<(), Violation>;
+
+fn require(holds: bool, rule: &str, details: impl FnOnce() -> String) -> Verdict {
+    match holds {
+        true => Ok(()),
+        false => Err(Violation {
+            rule: rule.to_owned(),
+            details: details(),
+        }),
+    }
+}
+
+/// Whether the broker may forget a message after this answer was committed.
+pub fn acknowledges(call: Call, answer: &Answer, message: &Message) -> bool {
+    !call.deliveries().is_empty()
+        && Judge::default()
+            .read(call, answer)
+            .is_some_and(|it| it.message == message)
+}
+
+/// Judges a history by its lines and its committed answers.
+pub fn judge(lines: &[Line], answers: &[Answer]) -> Verdict {
+    for (number, line) in lines.iter().enumerate() {
+        sessions::judge_end(line, lines)?;
+        sessions::judge_wait(&lines[..=number])?;
+    }
+    let mut judge = Judge::default();
+    for answer in answers {
+        let line = &lines[answer.line];
+        if let Some(call) = line.step.call() {
+            judge.hear(call, answer)?;
+            // An older snapshot does not show everything. Among repeated calls, it is open which one came first.
+            if line.level == READ_COMMITTED && line.step == Step::Call(call) {
+                judge.judge_knowledge(call, answer)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The place of a message.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Place {
+    Broker,
+    Inbox(Context),
+    /// It was handled or skipped on this day.
+    Done(u32),
+}
+
+#[derive(Default)]
+struct Judge<'a> {
+    today: u32,
+    /// The place of each message, and the event that brought it there.
+    places: HashMap<&'static Message, (Place, Event<'a>)>,
+    /// From which day on the inbox may hand out a message that has failed. None: never.
+    due: HashMap<&'static Message, Option<u32>>,
+    /// The messages that hold back later ones of their context, and those that did.
+    line: Vec<InLine<'a>>,
+    /// The last handler of a plain message, or of a sequence instance.
+    handlers: HashMap<(&'static str, &'static str), &'a Answer>,
+    stages: Stages,
+    leases: Leases<'a>,
+    /// Sequences that were declared with `on_failure => 'skip'`.
+    skips_failures: HashSet<&'static str>,
+    /// Sequences whose declaration has asked for no order.
+    unordered: HashSet<&'static str>,
+    /// The current declarations.
+    variants: HashMap<&'static str, &'static str>,
+    /// Messages that may be handled out of order.
+    excused: HashSet<&'static Message>,
+    /// Whether time has passed, or somebody has changed a whole sequence or instance.
+    is_disturbed: bool,
+}
+
+impl<'a> Judge<'a> {
+    fn hear(&mut self, call: Call, answer: &'a Answer) -> Verdict {
+        if let Some(event) = self.read(call, answer) {
+            self.judge_once(&event)?;
+            self.judge_stored(&event)?;
+            self.judge_order(&event)?;
+            self.judge_line(&event)?;
+            self.leases.hear(&event)?;
+            self.note_stage(&event);
+            self.note_line(&event);
+            self.note_place(event);
+        }
+        match call {
+            Call::Check => require(false, "inbox_check() is not empty", || {
+                answer.result.clone()
+            }),
+            Call::Audit(audit) => self.judge_rest(audit, &answer.result),
+            Call::AuditPositions => self.judge_next_position(&answer.result),
+            _ => {
+                self.note_decision(call, answer);
+                Ok(())
+            }
+        }
+    }
+
+    fn place(&self, message: &Message) -> Place {
+        self.places.get(message).map_or(Place::Broker, |it| it.0)
+    }
+
+    fn is_stored(&self, message: &Message) -> bool {
+        matches!(self.place(message), Place::Inbox(_))
+    }
+
+    fn is_excused(&self, message: &Message) -> bool {
+        self.unordered.contains(message.owner) || self.excused.contains(message)
+    }
+
+    /// Whatever can be handled was handed out, and an operator can bring back everything else.
+    fn judge_rest(&self, audit: Audit, rest: &str) -> Verdict {
+        for row in rest.split(", ").filter(|row| !row.is_empty()) {
+            let may_wait = parse_delivery(row)
+                .is_some_and(|it| self.may_lack_predecessor(it) || self.may_be_behind(it));
+            let may_stay = row.ends_with("FAILED") || row.ends_with("WAITING") && may_wait;
+            require(audit == Audit::Drained && may_stay, "left behind", || {
+                row.to_owned()
+            })?;
+        }
+        Message::all()
+            .filter(|it| self.is_stored(it))
+            .try_for_each(|message| {
+                require(rest.contains(&format!("{message} ")), "lost", || {
+                    format!("{message} was never handled")
+                })
+            })
+    }
+
+    fn note_place(&mut self, event: Event<'a>) {
+        let message = event.message;
+        let place = match event.fate {
+            Fate::Accepted | Fate::HandedOut | Fate::Skipped => Place::Done(self.today),
+            Fate::Stored | Fate::Failed => Place::Inbox(event.context),
+            Fate::Released => Place::Broker,
+            Fate::Duplicate | Fate::Polled => return,
+        };
+        self.places.insert(message, (place, event));
+        if !self.is_stored(message) {
+            self.excused.remove(message);
+        }
+        let days = match event.call {
+            _ if event.says("dead_letter") || event.says("rejected") => None,
+            Call::Fail(_, days) | Call::ClaimAndFail(_, days) | Call::FailStored(_, days) => days,
+            Call::RecordFailure(_, Retry::Later) if event.fate == Fate::Failed => Some(1),
+            _ => Some(0),
+        };
+        self.due
+            .insert(message, days.map(|days| self.today + u32::from(days)));
+    }
+
+    /// Notes which exceptions an operator, a declaration or time allows from now on.
+    fn note_decision(&mut self, call: Call, answer: &'a Answer) {
+        let is_true = answer.result == "true";
+        match call {
+            Call::Operate("inbox_force", message) if is_true => self.note_force(message),
+            Call::Operate("inbox_retry", message) if is_true => {
+                self.due.remove(message);
+                self.leases.clear(message.owner);
+            }
+            Call::Manage(function, sequence, context) if is_true => {
+                self.is_disturbed = true;
+                let inside =
+                    |it: &&Message| it.owner == sequence && self.place(it) == Place::Inbox(context);
+                let stored: Vec<_> = Message::all().filter(inside).collect();
+                match function {
+                    "inbox_force_all" => stored.into_iter().for_each(|it| self.note_force(it)),
+                    "inbox_close" => {
+                        self.end_line(&stored, answer);
+                        self.stages.end_instances();
+                        self.leases.clear(sequence);
+                    }
+                    _ => self.stages.skip_gaps(sequence, context),
+                }
+            }
+            Call::ForceRest => Message::all().for_each(|it| self.note_force(it)),
+            Call::Declare("q", _) => {}
+            Call::Declare(sequence, variant) => self.note_declaration(sequence, variant),
+            Call::PassTime(days) if is_true => {
+                self.is_disturbed = true;
+                self.today += u32::from(days);
+                self.leases.expire();
+            }
+            Call::Housekeeping | Call::RunHousekeeping => self.note_housekeeping(answer),
+            Call::Reset => {
+                let variants = std::mem::take(self).variants;
+                for (sequence, variant) in variants {
+                    self.note_declaration(sequence, variant);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_force(&mut self, message: &'static Message) {
+        if self.is_stored(message) {
+            self.due.remove(message);
+            self.excused.insert(message);
+            self.leases.clear(message.owner);
+        }
+    }
+
+    /// After their retention, instances may expire or vanish. Those of arrival ordering keep their line.
+    fn note_housekeeping(&mut self, answer: &'a Answer) {
+        if self.today >= SEQUENCE_RETENTION {
+            let expiring: Vec<_> = Message::all().filter(|it| it.keeps_order()).collect();
+            self.end_line(&expiring, answer);
+            self.stages.delete_instances();
+        }
+    }
+
+    fn note_declaration(&mut self, sequence: &'static str, variant: &'static str) {
+        self.is_disturbed = true;
+        self.variants.insert(sequence, variant);
+        if is_unordered(variant) {
+            self.unordered.insert(sequence);
+        } else if sequence == "s" && self.unordered.remove(sequence) {
+            // What is READY stays READY. Positions that were recorded in any order stay passed.
+            let stored: Vec<_> = Message::all()
+                .filter(|it| it.owner == sequence && self.is_stored(it))
+                .collect();
+            self.excused.extend(stored);
+        }
+        if variant == "skip" {
+            self.skips_failures.insert(sequence);
+        }
+    }
+}
+
+fn is_unordered(variant: &str) -> bool {
+    matches!(variant, "unordered" | "recording")
+}

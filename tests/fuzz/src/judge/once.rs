@@ -1,0 +1,120 @@
+//! Each message is handled once, until its retention is over or its claim is given back.
+
+use super::{Event, Fate, Judge, Place, Verdict, require};
+use crate::{
+    history::{Call, Retry, Via},
+    message::{Message, SEQUENCE_RETENTION},
+    world::Answer,
+};
+
+impl Judge<'_> {
+    pub(super) fn judge_once(&self, event: &Event) -> Verdict {
+        let message = event.message;
+        let place = self.place(message);
+        let details = || format!("{}, but was {place:?}", event.describe());
+        let last = self.places.get(message).map(|it| it.1);
+        // The inbox may have looked before others could see the last change.
+        let is_settled = last.is_none_or(|last| event.answer.comes_after(last.answer));
+        let gives_back = matches!(event.call, Call::Fail(..) | Call::FailAttempt(..))
+            && !message.is_plain()
+            && last.is_some_and(|last| last.is_claim() && last.context == event.context);
+        let (is_stored, is_protected) = (self.is_stored(message), self.is_protected(message));
+        let is_allowed = match (event.fate, event.call) {
+            (Fate::HandedOut | Fate::Polled | Fate::Skipped, _) | (_, Call::FailStored(..)) => {
+                is_stored
+            }
+            (Fate::Stored, call) if call.via() == Some(Via::Put) => !is_stored && !is_protected,
+            (Fate::Accepted | Fate::Stored | Fate::Failed, _) => !is_protected || gives_back,
+            (Fate::Duplicate | Fate::Released, _) => true,
+        };
+        require(is_allowed, "taken again", details)?;
+        if event.fate == Fate::Duplicate && is_settled {
+            require(place != Place::Broker, "lost", details)?;
+            // Only its instance knows that inbox_claim() made the claim.
+            let has_instance =
+                matches!(place, Place::Done(day) if self.today < day + SEQUENCE_RETENTION);
+            require(
+                !(gives_back && has_instance),
+                "claim not given back",
+                details,
+            )?;
+        }
+        let is_unguarded = event.is_handled() && matches!(event.call, Call::TakeWithoutDone(_));
+        require(!is_unguarded, "committed without inbox_done()", details)
+    }
+
+    /// Whether the message was handled or skipped, and its retention is not over.
+    fn is_protected(&self, message: &Message) -> bool {
+        matches!(self.place(message), Place::Done(day) if self.today < day + message.retention())
+    }
+
+    /// A stored message comes back when it is due, in its context, to its consumer and with its payload.
+    pub(super) fn judge_stored(&self, event: &Event) -> Verdict {
+        let Event {
+            message, context, ..
+        } = *event;
+        let details = || event.describe();
+        let is_offer = matches!(event.call, Call::Next(..) | Call::Poll(_));
+        if is_offer || event.call.is_protocol() && event.has_turn() && self.is_stored(message) {
+            let is_due = self
+                .due
+                .get(message)
+                .is_none_or(|day| day.is_some_and(|day| day <= self.today));
+            require(is_due, "handed out too early", details)?;
+            require(
+                self.place(message) == Place::Inbox(context),
+                "handed out in another context",
+                details,
+            )?;
+        }
+        let has_payload = event.answer.result.ends_with(&format!(" {}", message.id));
+        require(!is_offer || has_payload, "payload lost", details)?;
+        match event.call {
+            Call::Next(instance, owner) => {
+                let is_meant = owner.is_none_or(|it| it == message.owner)
+                    && instance.is_none_or(|it| it == (message.owner, context));
+                require(is_meant, "taken by the wrong consumer", details)
+            }
+            Call::Poll(poll) => require(
+                poll.context.is_none_or(|it| it == context),
+                "taken by the wrong consumer",
+                details,
+            ),
+            Call::RecordFailure(_, Retry::Transient) if event.has_turn() => require(
+                event.says("retry"),
+                "dead letter after a lock timeout",
+                details,
+            ),
+            Call::RecordFailure(_, Retry::Never) => {
+                require(!event.says("retry"), "retried too often", details)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The inbox knows each message.
+    pub(super) fn judge_knowledge(&self, call: Call, answer: &Answer) -> Verdict {
+        let (Call::Annotate(message) | Call::LookUp(message)) = call else {
+            return Ok(());
+        };
+        let place = self.place(message);
+        let is_known = match (place, answer.result.as_str()) {
+            (Place::Broker, state) => state == "UNKNOWN",
+            (Place::Inbox(_), "WAITING" | "READY" | "FAILED") => true,
+            // A failed message has no claim. One that was put or polled can have one.
+            (Place::Inbox(_), _) => matches!(call, Call::Annotate(_)),
+            (Place::Done(_), "CLAIMED" | "PROCESSED" | "SKIPPED") => true,
+            (Place::Done(_), _) => !self.is_protected(message),
+        };
+        let has_changed = self
+            .places
+            .get(message)
+            .is_some_and(|(_, last)| last.answer.committed_at > answer.called_at);
+        require(is_known || has_changed, "forgotten", || {
+            format!(
+                "{message} is {place:?}, but the answer is {}",
+                answer.result
+            )
+        })
+    }
+}

@@ -1,0 +1,244 @@
+//! The SQL of steps and calls.
+
+use crate::{
+    history::{Call, Poll, Retry, Step, Via, Wait},
+    message::{Delivery, Message, NO_CONTEXT},
+};
+
+const UNFINISHED: &str = "SELECT coalesce(string_agg(it, ', '), '') FROM fuzz.unfinished";
+
+const NEXT_POSITIONS: &str = "SELECT concat_ws(' ', name, context_id, next_position) FROM sequence_instance WHERE next_position > 0";
+
+impl Step {
+    /// The SQL of the step, as a person would type it in psql.
+    pub fn sql(&self) -> String {
+        match self {
+            Self::Begin(level) => format!("BEGIN ISOLATION LEVEL {level}"),
+            Self::Look => "SELECT 1".to_owned(),
+            Self::Savepoint => "SAVEPOINT s".to_owned(),
+            Self::Undo => "ROLLBACK TO s".to_owned(),
+            Self::Commit => "COMMIT".to_owned(),
+            Self::Rollback => "ROLLBACK".to_owned(),
+            Self::Kill => "\\! kill this session".to_owned(),
+            Self::Call(call) => call.sql(),
+            Self::Repeat(call) => format!("{} \\watch 0.001", call.sql()),
+        }
+    }
+}
+
+impl Call {
+    /// Returns the statement that calls the inbox. It has one column, and a row for each message.
+    pub fn sql(&self) -> String {
+        match *self {
+            Self::Deliver(delivery, via) => deliver(delivery, via),
+            Self::DeliverBatch(batch, via) => deliver_batch(batch, via),
+            Self::TakeWithoutDone(it) => outcome(&format!("inbox_take({})", arguments(it)), it),
+            Self::Fail(it, retry) => outcome(&fail(it, retry), it),
+            Self::ClaimAndFail(it, retry) => {
+                let (key, fail) = (key(it), fail(it, retry));
+                outcome(
+                    &format!("CASE WHEN inbox_claim({key}) THEN {fail}::text ELSE 'duplicate' END"),
+                    it,
+                )
+            }
+            Self::FailAttempt(it, retries) => outcome(&fail_attempt(it, retries), it),
+            Self::RecordFailure(it, retry) => outcome(&record_failure(it, retry), it),
+            Self::Poll(arguments) => poll(arguments),
+            Self::FailStored(message, retry) => {
+                let retry = interval(retry);
+                on_stored(
+                    &format!("inbox_fail_message(id, 'error', {retry})"),
+                    message,
+                )
+            }
+            Self::Next(instance, owner) => {
+                let instance = match instance {
+                    Some((sequence, context)) => {
+                        format!("inbox_sequence('{sequence}', '{context}')")
+                    }
+                    None => "NULL".to_owned(),
+                };
+                let owner = owner.map_or("NULL".to_owned(), |owner| format!("ARRAY['{owner}']"));
+                format!(
+                    "SELECT concat_ws(' ', message_type, idempotence_id, coalesce(context_id, '-'), \
+                     convert_from(payload, 'UTF8')) FROM inbox_next({instance}, {owner})"
+                )
+            }
+            Self::Operate(function, message) => on_stored(&format!("{function}(id)"), message),
+            Self::Release(message) => {
+                format!("SELECT inbox_release('{}', '{}')", message.kind, message.id)
+            }
+            Self::Annotate(Message { kind, id, .. }) => format!(
+                "SELECT CASE WHEN inbox_annotate('{kind}', '{id}', jsonb_build_object('note', \
+                 repeat('x', (random() * 1900)::integer))) THEN 'CLAIMED' ELSE 'UNKNOWN' END"
+            ),
+            Self::LookUp(Message { kind, id, .. }) => {
+                format!(
+                    "SELECT coalesce((SELECT state FROM inbox_lookup('{kind}', '{id}')), 'UNKNOWN')"
+                )
+            }
+            Self::Check => "SELECT problem FROM inbox_check()".to_owned(),
+            Self::Open(sequence, context) => {
+                format!("SELECT inbox_sequence('{sequence}', '{context}')")
+            }
+            Self::Manage(function, sequence, context) => {
+                format!("SELECT {function}(inbox_sequence('{sequence}', '{context}'))")
+            }
+            Self::ForceRest => "SELECT inbox_force(id) FROM fuzz.unfinished".to_owned(),
+            Self::Declare(sequence, variant) => {
+                format!("SELECT fuzz.declare('{sequence}', '{variant}')")
+            }
+            Self::Housekeeping => "SELECT rotated FROM inbox_housekeeping()".to_owned(),
+            Self::PassTime(days) => format!("SELECT fuzz.pass_time({days})"),
+            Self::RunHousekeeping => "CALL inbox_run_housekeeping('20 ms')".to_owned(),
+            Self::Metrics => "SELECT count(*) = 0 FROM inbox_metrics()".to_owned(),
+            Self::Reset => "SELECT inbox_reset()".to_owned(),
+            Self::Audit(_) => UNFINISHED.to_owned(),
+            Self::AuditPositions => NEXT_POSITIONS.to_owned(),
+        }
+    }
+}
+
+fn deliver(it: Delivery, via: Via) -> String {
+    let (message @ Message { kind, id, .. }, context) = it;
+    match via {
+        Via::Claim(Wait::Yes) => format!("SELECT inbox_claim({})", key(it)),
+        Via::Claim(Wait::No) => format!("SELECT inbox_try_claim({})", key(it)),
+        Via::Receive(wait) => format!(
+            "SELECT decision FROM inbox_receive('{kind}', '{id}', '{context}', '{id}'{}{})",
+            position(message),
+            if wait == Wait::No {
+                ", wait => false"
+            } else {
+                ""
+            }
+        ),
+        Via::Take => outcome(&format!("fuzz.done(inbox_take({}))", arguments(it)), it),
+        Via::Put => outcome(&format!("inbox_put({})", arguments(it)), it),
+    }
+}
+
+/// Each row begins with the index of its message.
+fn deliver_batch(batch: [Delivery; 3], via: Via) -> String {
+    let array = |part: fn(Delivery) -> Option<&'static str>| {
+        format!(
+            "'{{{}}}'",
+            batch.map(|it| part(it).unwrap_or("NULL")).join(",")
+        )
+    };
+    let owner = batch[0].0.owner;
+    let kinds = array(|(message, _)| Some(message.kind));
+    let ids = array(|(message, _)| Some(message.id));
+    let contexts = array(|(_, context)| (context != NO_CONTEXT).then_some(context));
+    let positions = array(|(message, _)| message.position());
+    let types = array(|(message, _)| Some(label(message)));
+    let all = format!("'{owner}', {ids}, {contexts}, {ids}, {types}, {positions}");
+    let answers = match via {
+        Via::Claim(_) => format!("inbox_claim_batch('{owner}', {ids}::text[])"),
+        Via::Receive(_) => format!(
+            "ARRAY(SELECT decision FROM inbox_receive_batch({kinds}, {ids}, {contexts}, {ids}, positions => {positions}))"
+        ),
+        Via::Take => format!("fuzz.done(inbox_take_batch({all}))"),
+        Via::Put => format!("inbox_put_batch({all})"),
+    };
+    format!("SELECT * FROM fuzz.outcomes({answers}, {kinds}, {ids})")
+}
+
+fn fail(it: Delivery, retry: Option<u8>) -> String {
+    let (key, retry, id, position) = (key(it), interval(retry), it.0.id, position(it.0));
+    format!(
+        "inbox_fail({key}, error => 'error', retry_after => {retry}, payload => '{id}'{position})"
+    )
+}
+
+fn fail_attempt(it: Delivery, retries: bool) -> String {
+    let (message, most) = (
+        arguments_with_type(it, it.0.kind),
+        if retries { 1_000_000 } else { 1 },
+    );
+    format!(
+        "(inbox_fail_attempt({message}, error => 'error', max_attempts => {most}, backoff => '0')).result"
+    )
+}
+
+fn record_failure(it: Delivery, retry: Retry) -> String {
+    let policy = match retry {
+        Retry::Now => "backoff => '0'",
+        Retry::Later => "backoff => '1 hour'",
+        Retry::Never => "max_attempts => 1",
+        Retry::Transient => "max_attempts => 1, backoff => '0', sqlstate => '55P03'",
+    };
+    format!(
+        "inbox_record_failure({}, error => 'error', {policy})",
+        arguments(it)
+    )
+}
+
+fn poll(poll: Poll) -> String {
+    let contexts = poll
+        .context
+        .map_or(String::new(), |it| format!(", ARRAY['{it}']"));
+    let (owner, lease) = (poll.owner, if poll.expires { "1 us" } else { "1 hour" });
+    format!(
+        "SELECT concat_ws(' ', '{owner}', id, coalesce(context, '-'), attempts, alone, payload_text) \
+         FROM inbox_poll('{owner}', {}, '{lease}', {}, '0'{contexts})",
+        poll.max_messages, poll.max_attempts
+    )
+}
+
+fn outcome(call: &str, (Message { kind, id, .. }, _): Delivery) -> String {
+    format!("SELECT fuzz.outcome({call}, '{kind}', '{id}')")
+}
+
+/// A message, as the functions of the consumer protocol take it.
+fn arguments(it: Delivery) -> String {
+    arguments_with_type(it, label(it.0))
+}
+
+fn arguments_with_type((message, context): Delivery, label: &str) -> String {
+    let Message { owner, id, .. } = message;
+    let position = position(message);
+    let context = match context {
+        NO_CONTEXT => "NULL".to_owned(),
+        _ => format!("'{context}'"),
+    };
+    format!("'{owner}', '{id}', {context}, '{id}', type => '{label}'{position}")
+}
+
+fn label(message: &Message) -> &'static str {
+    if message.is_untyped() {
+        "label"
+    } else {
+        message.kind
+    }
+}
+
+/// The first arguments of `inbox_claim` and `inbox_fail`.
+fn key((message, context): Delivery) -> String {
+    let Message {
+        owner, kind, id, ..
+    } = message;
+    match context {
+        NO_CONTEXT => format!("'{kind}', '{id}'"),
+        _ => format!("'{kind}', '{id}', inbox_sequence('{owner}', '{context}')"),
+    }
+}
+
+fn position(message: &Message) -> String {
+    message
+        .position()
+        .map_or(String::new(), |it| format!(", \"position\" => {it}"))
+}
+
+fn interval(days: Option<u8>) -> String {
+    days.map_or("NULL".to_owned(), |days| format!("'{days} days'"))
+}
+
+/// Calls a function for the record of a message, if there is one.
+fn on_stored(call: &str, message: &Message) -> String {
+    let Message { kind, id, .. } = message;
+    format!(
+        "SELECT {call} FROM sequenced_message WHERE message_type = '{kind}' \
+         AND idempotence_id = '{id}'"
+    )
+}
