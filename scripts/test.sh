@@ -90,6 +90,7 @@ other_checks() {
     INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating}.md
     run "programs in the README" scripts/check/docs-programs.sh
     run "reference and metrics" scripts/check/docs-reference.sh
+    run "alerts and exporters" scripts/check/monitoring.sh
     run "links" scripts/check/docs-links.sh
 }
 

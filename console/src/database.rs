@@ -314,8 +314,8 @@ impl Session {
         self.query(&sql, &[&ids]).await
     }
 
-    /// Returns the newest messages that an instance has processed. `inbox_claims` would read the
-    /// whole ring, whose claims do not name an instance.
+    /// Returns the newest messages that an instance has processed. `inbox_claims` would also look
+    /// up the claim of each stored message.
     pub(crate) async fn processed_in(&self, instance: i64) -> Rows {
         let sql = format!(
             "WITH claim AS (
