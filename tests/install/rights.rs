@@ -284,3 +284,16 @@ fn g13_a_role_with_single_views_still_reads_them() {
         }
     }
 }
+
+/// That script creates the new tables before `inbox.sql` runs. This part of it needs no Citus.
+#[test]
+fn g13_the_upgrade_script_for_citus_keeps_all_rights() {
+    let database = installed(RELEASED_INBOX_SQL[1]);
+    grant_all(&database, "0.4.0");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../sql/upgrade/citus.sql");
+    assert_eq!(
+        Project::new(&database).run(&format!("psql -v schema=inbox -f '{script}'")),
+        ""
+    );
+    assert_rights(&database, &new_with_roles(INBOX_SQL), "0.4.0");
+}

@@ -29,3 +29,4 @@ SELECT 'metric ' || metric[1]
 FROM pg_proc p
 CROSS JOIN regexp_matches(p.prosrc || coalesce(pg_get_function_sqlbody(p.oid), ''), '''(sequential_inbox_[a-z_]+)''', 'g') AS metric
 WHERE p.pronamespace = 'inbox'::regnamespace AND p.proname = 'inbox_metrics'
+  AND metric[1] <> 'sequential_inbox_idempotence'     -- the name of a table
