@@ -57,7 +57,7 @@ impl<'a> Judge<'a> {
         self.note_start(event);
         let own = (message.owner, context, message.stage);
         let is_taken = message.position().is_some() && self.stages.passed.contains_key(&own);
-        if event.says("rejected") {
+        if event.says("rejected") && event.fate != Fate::Duplicate {
             let is_late = message.starts_anywhere() && self.stages.may_pass.contains(&own);
             let has_reason = self.is_disturbed || is_late || self.has_rival(message);
             require(has_reason, "rejected for no reason", || event.describe())?;
