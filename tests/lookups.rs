@@ -86,3 +86,35 @@ fn a_claim_of_a_stream_is_found_with_the_instance_of_another_sequence() {
     let claim = "SELECT inbox_claim('account', 'm', inbox_sequence('order', 'c'))";
     assert!(!session.value::<bool>(claim, &[]));
 }
+
+/// The commit of an UPDATE does not change the page by which the library caches the setting.
+#[test]
+fn a_position_stream_sees_each_change_of_claim_retention() {
+    let database = Database::new();
+    let [mut consumer, mut operator] = [(); 2].map(|()| Session::new(&database));
+    operator.run(r#"SELECT inbox_declare_sequence('s', '10 days', '[{"type": "t"}]', ordering => 'position')"#);
+    let set = |days| {
+        format!("UPDATE inbox_setting SET value = '{days} days' WHERE name = 'claim_retention'")
+    };
+    let steps = [
+        ("BEGIN", false),
+        (&set(1), false),
+        ("COMMIT", true),
+        (&set(20), false),
+        (&set(2), true),
+    ];
+    for ((step, outlives_ring), n) in steps.into_iter().zip(1..) {
+        operator.run(step);
+        consumer.run(&format!(
+            "SELECT inbox_receive('t', '{n}', 'c', \"position\" => {n})"
+        ));
+        let has_row = format!(
+            "SELECT count(*) = 1 FROM sequential_inbox_idempotence WHERE idempotence_id = '{n}'"
+        );
+        assert_eq!(
+            consumer.value::<bool>(&has_row, &[]),
+            outlives_ring,
+            "{step}"
+        );
+    }
+}

@@ -181,7 +181,7 @@ impl Session {
 
     pub(crate) fn execute(&mut self, sql: &str) -> anyhow::Result<()> {
         let done = self.runtime.block_on(self.client.batch_execute(sql));
-        done.with_context(|| sql.to_owned())
+        done.with_context(|| format!("{sql:.500}"))
     }
 
     pub(crate) fn number(&mut self, sql: &str) -> anyhow::Result<i64> {
