@@ -149,7 +149,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_always_has_instance(sequence_type)',
         '_inbox_annotate_claim(text, text, jsonb)',
         '_inbox_any_is_known_as(text[], text[], integer[])',
-        '_inbox_are_claimed(sequence_type, text[], text[], integer[])',
+        '_inbox_are_claimed(sequence_type, text[], text[], integer[], boolean)',
         '_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)',
         '_inbox_arrival_claim(sequence_type, text, text, text)',
         '_inbox_arrival_is_complete(sequence_type, bigint)',
@@ -191,7 +191,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_claim_sorted(text, text[])',
         '_inbox_claim_stored(sequence_type, sequenced_message)',
         '_inbox_claiming_instance(text, text)',
-        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], boolean)',
+        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)',
         '_inbox_clear_leases(bigint)',
         '_inbox_close_instances(bigint[], interval)',
         '_inbox_closed_retention(sequence_type)',
@@ -226,6 +226,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_enter_ring()',
         '_inbox_fail(sequence_type, sequence_instance, sequenced_message, text, interval)',
         '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, text, integer, interval, boolean)',
+        '_inbox_fast_find(text, text[])',
+        '_inbox_fast_insert(text, text[])',
+        '_inbox_find_in_ring(text, text[], boolean)',
         '_inbox_find_message(text, text, boolean)',
         '_inbox_find_packed(text, text[])',
         '_inbox_find_runs(bigint[], bigint[], integer[])',
@@ -287,6 +290,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_mark_processed(sequence_type, text, text, boolean)',
         '_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)',
         '_inbox_may_be_complete(bigint, text)',
+        '_inbox_may_use_ring(text, boolean)',
         '_inbox_message_has_passed(bigint)',
         '_inbox_missing_types(bigint, jsonb, text[])',
         '_inbox_names_of(text)',
@@ -326,12 +330,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_raise_not_done()',
         '_inbox_raise_processed_here(text)',
         '_inbox_raise_undeclared(text, text)',
-        '_inbox_read_housekeeping_status()',
         '_inbox_read_page(integer, bigint)',
         '_inbox_read_parameter(text)',
         '_inbox_read_ring()',
         '_inbox_read_setting(text)',
-        '_inbox_read_worker_status()',
+        '_inbox_read_status()',
         '_inbox_ready_runs()',
         '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
         '_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)',
@@ -347,7 +350,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_rest_of_batch(boolean[], text[], text[])',
         '_inbox_return_packed(text, text, bigint)',
         '_inbox_ring_has(text, text)',
-        '_inbox_ring_has_any(text, text[])',
         '_inbox_ring_name(sequence_type, text)',
         '_inbox_ring_problems()',
         '_inbox_ring_tables()',
@@ -644,7 +646,7 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
 --     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
---     its FOUND is wrong.
+--     its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
 -- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
 -- in every statement that writes.
@@ -1462,8 +1464,9 @@ END $$;
 
 -- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another transaction is giving
 -- one of them back.
+-- With a custom plan, Citus fails on xmax in the subquery that is left out.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     claim  record;
     sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
@@ -1529,9 +1532,12 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_row  boolean;
+    has_row  boolean := @extschema@._inbox_fast_find(type, ARRAY[key]) <> '{}';
     has_runs boolean;
 BEGIN
+    IF has_row IS NOT NULL THEN
+        RETURN has_row;
+    END IF;
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_enter_ring();
@@ -2300,12 +2306,15 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_use_ring(ordering text, was_stream boolean) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' OR was_stream;
+
 -- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
 SELECT CASE
     WHEN (declared).name IS NULL THEN type
-    WHEN (declared).ordering <> 'conditions' OR (declared).was_stream THEN @extschema@._inbox_stream_name(type)
+    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream) THEN @extschema@._inbox_stream_name(type)
 END $$;
 
 -- A position stream remembers ids for the longer of its retention and claim_retention.
@@ -2323,15 +2332,19 @@ BEGIN
         SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key);
 END $$;
 
--- Whether a message is certainly claimed, without locking it. An older snapshot may show a row that has been deleted since.
+-- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
-    RETURN declared.name IS NOT NULL AND current_setting('transaction_isolation') = 'read committed'
-            AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL
-        OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
+    IF declared.name IS NOT NULL THEN
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
+        IF FOUND AND current_setting('transaction_isolation') <> 'read committed' THEN
+            PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        END IF;
+    END IF;
+    RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
 -- Whether a message is claimed under one of these claim names.
@@ -2552,9 +2565,9 @@ DECLARE
     unfinished record;
 BEGIN
     FOR unfinished IN
-        SELECT @extschema@._inbox_ring_name(s, m.message_type) AS ring_name, m.idempotence_id AS key
+        SELECT @extschema@._inbox_stream_name(m.message_type) AS ring_name, m.idempotence_id AS key
         FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_ring_name(s, '') IS NOT NULL
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
         WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
     LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);
@@ -2574,50 +2587,61 @@ BEGIN
 END $$;
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
--- Claims messages for a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+-- Claims messages in the ring, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+    RETURN coalesce(
+        @extschema@._inbox_fast_insert(ring_name, keys),
+        @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1)));
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim that is not packed, and NULL for the others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
+-- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    prefix     text := @extschema@._inbox_ring_name(declared, '');
-    generation bigint := CASE WHEN prefix IS NOT NULL THEN @extschema@._inbox_enter_ring() END;
-    claimed    boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
-    i          integer;
+    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
+BEGIN
+    IF claimed IS NOT NULL THEN
+        RETURN claimed;
+    END IF;
+    PERFORM @extschema@._inbox_enter_ring();
+    claimed := ARRAY(
+        SELECT k.id FROM unnest(keys) AS k (id)
+        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+    IF with_packed THEN
+        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
+    END IF;
+    RETURN claimed;
+END $$;
+
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[], with_packed boolean) RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    part    record;
+    known   text[];
+    i       integer;
 BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
-    FOREACH i IN ARRAY ARRAY(
-        SELECT n FROM unnest(ns) AS n
-        WHERE generation IS NOT NULL AND (
-                SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = prefix || types[n] AND c.message_id = keys[n] LIMIT 1)
-           OR declared.name IS NOT NULL AND (
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = types[n] AND c.idempotence_id = keys[n]))
-    LOOP
-        claimed[i] := true;
+    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids, array_agg(n) AS places FROM unnest(ns) AS n GROUP BY 1 LOOP
+        known := ARRAY(
+            SELECT k.id FROM unnest(part.ids) AS k (id)
+            WHERE declared.name IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type AND c.idempotence_id = k.id));
+        IF @extschema@._inbox_ring_name(declared, part.type) IS NOT NULL THEN
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, part.type), part.ids, with_packed);
+        END IF;
+        CONTINUE WHEN known = '{}';
+        FOR i IN SELECT n FROM unnest(part.places) AS n WHERE keys[n] IN (SELECT unnest(known)) LOOP
+            claimed[i] := true;
+        END LOOP;
     END LOOP;
     RETURN claimed;
-END $$;
-
--- Whether the ring has a committed claim of one of these messages.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has_any(ring_name text, keys text[]) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_enter_ring();
-    IF @extschema@._inbox_has_claims(ring_name, false) THEN
-        PERFORM FROM unnest(keys) AS k (id)
-        WHERE (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = k.id LIMIT 1);
-        IF FOUND THEN
-            RETURN true;
-        END IF;
-    END IF;
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_find_packed(ring_name, keys));
 END $$;
 
 -- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
@@ -2633,7 +2657,7 @@ BEGIN
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
             (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_ring_has_any(name, ids) THEN
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids, true) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
@@ -2652,11 +2676,11 @@ DECLARE
     inserted bigint;
 BEGIN
     FOR part IN
-        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n] ORDER BY keys[n] COLLATE "C") AS ids
+        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n]) AS ids
         FROM unnest(ns) AS n WHERE @extschema@._inbox_ring_name(declared, '') IS NOT NULL GROUP BY types[n] ORDER BY 1
     LOOP
-        IF in_ring AND cardinality(@extschema@._inbox_insert_plain_claims(part.ring_name, part.ids)) < cardinality(part.ids)
-            OR NOT in_ring AND @extschema@._inbox_ring_has_any(part.ring_name, part.ids)
+        IF in_ring AND cardinality(@extschema@._inbox_claim_sorted(part.ring_name, part.ids)) < cardinality(part.ids)
+            OR NOT in_ring AND @extschema@._inbox_find_in_ring(part.ring_name, part.ids, true) <> '{}'
         THEN
             RETURN false;
         END IF;
@@ -2850,10 +2874,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS tex
 LANGUAGE plpgsql AS $$
 DECLARE
     sequence text;
+    namesake @extschema@.sequence_type;
 BEGIN
     SELECT t.sequence_name INTO sequence FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
     IF NOT FOUND THEN
-        SELECT s.name INTO sequence FROM @extschema@.sequence_type s WHERE s.name = type AND @extschema@._inbox_is_untyped(s);
+        SELECT s.* INTO namesake FROM @extschema@.sequence_type s WHERE s.name = type;
+        sequence := CASE WHEN @extschema@._inbox_is_untyped(namesake) THEN type END;
     END IF;
     RETURN sequence;
 END $$;
@@ -3843,7 +3869,7 @@ BEGIN
         CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
         WHERE line.last IS NOT NULL;
 END $$;
--- The questions that each ordering answers in its own file. Code above this file never asks which ordering a sequence has.
+-- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
 -- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is valid.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint) RETURNS bigint
@@ -4600,7 +4626,7 @@ BEGIN
               SELECT m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
                   SELECT FROM @extschema@.sequenced_message w WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_has_positions(s) AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position' AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
@@ -5593,11 +5619,11 @@ BEGIN
 END $$;
 
 -- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter keeps messages that
--- have failed together from being retried together.
+-- have failed together from being retried together. It only adds time, because a caller may need the whole backoff.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval) RETURNS interval
 LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
-    make_interval(secs => (1 - random() / 2) * greatest(
-        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40), 3600)))
+    make_interval(secs => greatest(
+        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
 -- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.
@@ -5797,14 +5823,16 @@ END $$;
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
 -- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], takes_duplicates boolean,
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
     OUT records bigint[], OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    all_ns   integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
-    unstored integer[];
-    claimed  boolean[];
-    i        integer;
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
+    all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    unstored         integer[];
+    claimed          boolean[];
+    i                integer;
 BEGIN
     records := ARRAY(
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
@@ -5819,7 +5847,8 @@ BEGIN
         stored := all_ns;
         RETURN;
     END IF;
-    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
+    -- The insert finds a packed claim, too, but by then a duplicate could have created an instance.
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored, declared.name IS NOT NULL AND (intent = 'put' OR @extschema@._inbox_always_has_instance(declared)));
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;
@@ -5842,8 +5871,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
 LANGUAGE plpgsql AS $$
 DECLARE
     ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
+    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
     plan     record;
     i        integer;
 BEGIN
@@ -6108,13 +6136,15 @@ END $$;
 -- ones at the next positions.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(heads bigint[], at_most integer) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
 BEGIN
     RETURN ARRAY(
         SELECT unnest(h.id || coalesce(
-            nullif(ARRAY(
-                SELECT o.id FROM @extschema@.sequenced_message o
+            (SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END FROM (
+                SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
                 WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
-                ORDER BY o.position, o.created_at LIMIT at_most), '{}'),
+                ORDER BY o.position, o.created_at LIMIT at_most) AS r),
             ARRAY(
                 SELECT w.id FROM (
                     SELECT o.id, o.position - row_number() OVER (ORDER BY o.position) AS after FROM @extschema@.sequenced_message o
@@ -6880,6 +6910,13 @@ LANGUAGE sql RETURN event;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
 LANGUAGE plpgsql AS $$ BEGIN END $$;
 
+-- There are no fast paths.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN NULL::text[];
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN NULL::text[];
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -7125,23 +7162,22 @@ COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the new
 COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
 
--- The view reads the tables through functions, because Citus cannot combine a table with a function that reads others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_worker_status() RETURNS @extschema@.inbox_worker_status
+-- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and cannot distribute
+-- a view that calls a function with the row type of a table.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
+    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz, OUT gate_failures integer,
+    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer, OUT next_run_at timestamptz)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    status @extschema@.inbox_worker_status;
+    ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
 BEGIN
-    SELECT s.* INTO status FROM @extschema@.inbox_worker_status s WHERE s.singleton;
-    RETURN status;
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_housekeeping_status() RETURNS @extschema@.inbox_housekeeping_status
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    status @extschema@.inbox_housekeeping_status;
-BEGIN
-    SELECT s.* INTO status FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
-    RETURN status;
+    generation := ring.generation;
+    sealed_at := ring.sealed_at;
+    next_rotation_at := @extschema@._inbox_next_rotation(ring);
+    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h ORDER BY h.ran_at DESC LIMIT 1;
+    SELECT w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at
+    INTO last_run_at, last_error, last_error_at, failures, next_run_at
+    FROM @extschema@.inbox_worker_status w WHERE w.singleton;
 END $$;
 
 CREATE OR REPLACE VIEW @extschema@.inbox_settings AS
@@ -7154,16 +7190,14 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
     @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
     @extschema@._inbox_read_setting('notify')::boolean AS notify,
-    (r.generation % 3)::integer AS current_table,
-    nullif(r.sealed_at, '-infinity') AS current_since,
-    r.generation AS rotations,
-    nullif(@extschema@._inbox_next_rotation(r), '-infinity') AS next_rotation_at,
-    w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at,
+    (s.generation % 3)::integer AS current_table,
+    nullif(s.sealed_at, '-infinity') AS current_since,
+    s.generation AS rotations,
+    nullif(s.next_rotation_at, '-infinity') AS next_rotation_at,
+    s.last_run_at, s.last_error, s.last_error_at, s.failures, s.next_run_at,
     @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
-    h.ran_at AS last_housekeeping_at, coalesce(h.gate_failures, 0) AS rotation_failures
-FROM @extschema@._inbox_read_ring() AS r
-CROSS JOIN @extschema@._inbox_read_worker_status() AS w
-CROSS JOIN @extschema@._inbox_read_housekeeping_status() AS h;
+    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures
+FROM @extschema@._inbox_read_status() AS s;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
 COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS
@@ -7374,7 +7408,7 @@ BEGIN
                 WHERE (k.kind = 'consumer') = (i.id IS NULL))),
                 'failed, but claimed'),
             -- A claim in the ring can expire while its message is stored.
-            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL AND m.state = 'SKIPPED' OR @extschema@._inbox_ring_name(s, '') IS NULL),
+            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
                 m.state || ' without a claim'),
             (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
@@ -7965,6 +7999,8 @@ DECLARE
     -- without "jit = off", because a setting takes time, too. They read few rows.
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
+    -- Citus has no generic plan for their INSERT ... SELECT.
+    inserts  name[] := '{_inbox_accept_batch, _inbox_insert_claims, _inbox_insert_plain_claims, _inbox_lock_batch}';
     listed   record;
 BEGIN
     FOR listed IN
@@ -7977,6 +8013,8 @@ BEGIN
             IF listed.name <> ALL (frequent) THEN
                 EXECUTE format('ALTER %s SET jit TO off', listed.target);
             END IF;
+        ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+            EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
         END IF;
         IF listed.is_internal THEN
             EXECUTE format('COMMENT ON %s IS %L', listed.target, 'internal');

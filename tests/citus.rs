@@ -40,6 +40,8 @@ impl Citus {
             let builder = server().preload("citus").setting("wal_level", "logical");
             let builder = builder.setting("max_prepared_transactions", "200");
             let builder = builder.setting("citus.propagate_set_commands", "local");
+            // One SQL test injects errors with a trigger.
+            let builder = builder.setting("citus.enable_unsafe_triggers", "on");
             builder.start().unwrap()
         };
         let servers: Vec<_> = (0..3).map(start).collect();
@@ -104,7 +106,8 @@ fn g1_g5_g6_the_sql_tests_pass() {
         .execute("ALTER DATABASE postgres SET citus.allow_nested_distributed_execution = on");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in [
-        "setup", "claims", "declare", "failures", "operator", "position", "receive",
+        "setup", "claims", "declare", "failures", "operator", "position", "receive", "protocol",
+        "batches",
     ] {
         let mut psql = citus.servers[0].command("psql");
         psql.args(["--no-psqlrc", "--quiet", "--echo-all", "--file"])
@@ -115,9 +118,9 @@ fn g1_g5_g6_the_sql_tests_pass() {
         let output = psql.output().unwrap();
         let expected = folder.join(format!("pg_regress/expected/{name}.out"));
         let expected = fs::read_to_string(expected).unwrap();
-        // Notices are in the other stream.
+        // Notices and errors are in the other stream.
         let is_result = |line: &&str| {
-            !["NOTICE:", "WARNING:", "HINT:"]
+            !["NOTICE:", "WARNING:", "HINT:", "ERROR:"]
                 .iter()
                 .any(|it| line.starts_with(it))
         };

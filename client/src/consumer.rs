@@ -129,7 +129,7 @@ impl Consumer {
     }
 
     /// Sets how long a message waits after its first failure until [`sweep`](Self::sweep) retries
-    /// it. The time doubles with each failure, up to an hour, and jitter shortens it by up to half.
+    /// it. The time doubles with each failure, up to an hour, and jitter adds up to a quarter.
     /// The default is 10 seconds.
     #[must_use]
     pub fn retry_after(mut self, pause: Duration) -> Self {

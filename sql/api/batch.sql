@@ -58,14 +58,16 @@ END $$;
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
 -- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], takes_duplicates boolean,
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
     OUT records bigint[], OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    all_ns   integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
-    unstored integer[];
-    claimed  boolean[];
-    i        integer;
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
+    all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    unstored         integer[];
+    claimed          boolean[];
+    i                integer;
 BEGIN
     records := ARRAY(
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
@@ -80,7 +82,8 @@ BEGIN
         stored := all_ns;
         RETURN;
     END IF;
-    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
+    -- The insert finds a packed claim, too, but by then a duplicate could have created an instance.
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored, declared.name IS NOT NULL AND (intent = 'put' OR @extschema@._inbox_always_has_instance(declared)));
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;
@@ -103,8 +106,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
 LANGUAGE plpgsql AS $$
 DECLARE
     ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE);
+    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
     plan     record;
     i        integer;
 BEGIN

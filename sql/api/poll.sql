@@ -122,13 +122,15 @@ END $$;
 -- ones at the next positions.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(heads bigint[], at_most integer) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
 BEGIN
     RETURN ARRAY(
         SELECT unnest(h.id || coalesce(
-            nullif(ARRAY(
-                SELECT o.id FROM @extschema@.sequenced_message o
+            (SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END FROM (
+                SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
                 WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
-                ORDER BY o.position, o.created_at LIMIT at_most), '{}'),
+                ORDER BY o.position, o.created_at LIMIT at_most) AS r),
             ARRAY(
                 SELECT w.id FROM (
                     SELECT o.id, o.position - row_number() OVER (ORDER BY o.position) AS after FROM @extschema@.sequenced_message o

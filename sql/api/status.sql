@@ -20,23 +20,22 @@ COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the new
 COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
 
--- The view reads the tables through functions, because Citus cannot combine a table with a function that reads others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_worker_status() RETURNS @extschema@.inbox_worker_status
+-- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and cannot distribute
+-- a view that calls a function with the row type of a table.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
+    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz, OUT gate_failures integer,
+    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer, OUT next_run_at timestamptz)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    status @extschema@.inbox_worker_status;
+    ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
 BEGIN
-    SELECT s.* INTO status FROM @extschema@.inbox_worker_status s WHERE s.singleton;
-    RETURN status;
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_housekeeping_status() RETURNS @extschema@.inbox_housekeeping_status
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    status @extschema@.inbox_housekeeping_status;
-BEGIN
-    SELECT s.* INTO status FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
-    RETURN status;
+    generation := ring.generation;
+    sealed_at := ring.sealed_at;
+    next_rotation_at := @extschema@._inbox_next_rotation(ring);
+    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h ORDER BY h.ran_at DESC LIMIT 1;
+    SELECT w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at
+    INTO last_run_at, last_error, last_error_at, failures, next_run_at
+    FROM @extschema@.inbox_worker_status w WHERE w.singleton;
 END $$;
 
 CREATE OR REPLACE VIEW @extschema@.inbox_settings AS
@@ -49,16 +48,14 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
     @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
     @extschema@._inbox_read_setting('notify')::boolean AS notify,
-    (r.generation % 3)::integer AS current_table,
-    nullif(r.sealed_at, '-infinity') AS current_since,
-    r.generation AS rotations,
-    nullif(@extschema@._inbox_next_rotation(r), '-infinity') AS next_rotation_at,
-    w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at,
+    (s.generation % 3)::integer AS current_table,
+    nullif(s.sealed_at, '-infinity') AS current_since,
+    s.generation AS rotations,
+    nullif(s.next_rotation_at, '-infinity') AS next_rotation_at,
+    s.last_run_at, s.last_error, s.last_error_at, s.failures, s.next_run_at,
     @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
-    h.ran_at AS last_housekeeping_at, coalesce(h.gate_failures, 0) AS rotation_failures
-FROM @extschema@._inbox_read_ring() AS r
-CROSS JOIN @extschema@._inbox_read_worker_status() AS w
-CROSS JOIN @extschema@._inbox_read_housekeeping_status() AS h;
+    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures
+FROM @extschema@._inbox_read_status() AS s;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
 COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS

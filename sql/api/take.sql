@@ -95,11 +95,11 @@ BEGIN
 END $$;
 
 -- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter keeps messages that
--- have failed together from being retried together.
+-- have failed together from being retried together. It only adds time, because a caller may need the whole backoff.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval) RETURNS interval
 LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
-    make_interval(secs => (1 - random() / 2) * greatest(
-        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40), 3600)))
+    make_interval(secs => greatest(
+        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
 -- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.

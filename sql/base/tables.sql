@@ -32,7 +32,7 @@
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
 --     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
---     its FOUND is wrong.
+--     its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
 -- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
 -- in every statement that writes.

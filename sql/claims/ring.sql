@@ -92,8 +92,9 @@ END $$;
 
 -- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another transaction is giving
 -- one of them back.
+-- With a custom plan, Citus fails on xmax in the subquery that is left out.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     claim  record;
     sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
@@ -159,9 +160,12 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_row  boolean;
+    has_row  boolean := @extschema@._inbox_fast_find(type, ARRAY[key]) <> '{}';
     has_runs boolean;
 BEGIN
+    IF has_row IS NOT NULL THEN
+        RETURN has_row;
+    END IF;
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_enter_ring();

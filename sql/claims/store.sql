@@ -38,12 +38,15 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_use_ring(ordering text, was_stream boolean) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' OR was_stream;
+
 -- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
 SELECT CASE
     WHEN (declared).name IS NULL THEN type
-    WHEN (declared).ordering <> 'conditions' OR (declared).was_stream THEN @extschema@._inbox_stream_name(type)
+    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream) THEN @extschema@._inbox_stream_name(type)
 END $$;
 
 -- A position stream remembers ids for the longer of its retention and claim_retention.
@@ -61,15 +64,19 @@ BEGIN
         SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key);
 END $$;
 
--- Whether a message is certainly claimed, without locking it. An older snapshot may show a row that has been deleted since.
+-- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
-    RETURN declared.name IS NOT NULL AND current_setting('transaction_isolation') = 'read committed'
-            AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL
-        OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
+    IF declared.name IS NOT NULL THEN
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
+        IF FOUND AND current_setting('transaction_isolation') <> 'read committed' THEN
+            PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        END IF;
+    END IF;
+    RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
 -- Whether a message is claimed under one of these claim names.
@@ -290,9 +297,9 @@ DECLARE
     unfinished record;
 BEGIN
     FOR unfinished IN
-        SELECT @extschema@._inbox_ring_name(s, m.message_type) AS ring_name, m.idempotence_id AS key
+        SELECT @extschema@._inbox_stream_name(m.message_type) AS ring_name, m.idempotence_id AS key
         FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_ring_name(s, '') IS NOT NULL
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
         WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
     LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);

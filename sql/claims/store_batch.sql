@@ -1,49 +1,60 @@
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
--- Claims messages for a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+-- Claims messages in the ring, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+    RETURN coalesce(
+        @extschema@._inbox_fast_insert(ring_name, keys),
+        @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1)));
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim that is not packed, and NULL for the others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
+-- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    prefix     text := @extschema@._inbox_ring_name(declared, '');
-    generation bigint := CASE WHEN prefix IS NOT NULL THEN @extschema@._inbox_enter_ring() END;
-    claimed    boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
-    i          integer;
+    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
+BEGIN
+    IF claimed IS NOT NULL THEN
+        RETURN claimed;
+    END IF;
+    PERFORM @extschema@._inbox_enter_ring();
+    claimed := ARRAY(
+        SELECT k.id FROM unnest(keys) AS k (id)
+        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+    IF with_packed THEN
+        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
+    END IF;
+    RETURN claimed;
+END $$;
+
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[], with_packed boolean) RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    part    record;
+    known   text[];
+    i       integer;
 BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
-    FOREACH i IN ARRAY ARRAY(
-        SELECT n FROM unnest(ns) AS n
-        WHERE generation IS NOT NULL AND (
-                SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = prefix || types[n] AND c.message_id = keys[n] LIMIT 1)
-           OR declared.name IS NOT NULL AND (
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = types[n] AND c.idempotence_id = keys[n]))
-    LOOP
-        claimed[i] := true;
+    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids, array_agg(n) AS places FROM unnest(ns) AS n GROUP BY 1 LOOP
+        known := ARRAY(
+            SELECT k.id FROM unnest(part.ids) AS k (id)
+            WHERE declared.name IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type AND c.idempotence_id = k.id));
+        IF @extschema@._inbox_ring_name(declared, part.type) IS NOT NULL THEN
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, part.type), part.ids, with_packed);
+        END IF;
+        CONTINUE WHEN known = '{}';
+        FOR i IN SELECT n FROM unnest(part.places) AS n WHERE keys[n] IN (SELECT unnest(known)) LOOP
+            claimed[i] := true;
+        END LOOP;
     END LOOP;
     RETURN claimed;
-END $$;
-
--- Whether the ring has a committed claim of one of these messages.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has_any(ring_name text, keys text[]) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_enter_ring();
-    IF @extschema@._inbox_has_claims(ring_name, false) THEN
-        PERFORM FROM unnest(keys) AS k (id)
-        WHERE (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = k.id LIMIT 1);
-        IF FOUND THEN
-            RETURN true;
-        END IF;
-    END IF;
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_find_packed(ring_name, keys));
 END $$;
 
 -- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
@@ -59,7 +70,7 @@ BEGIN
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
             (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_ring_has_any(name, ids) THEN
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids, true) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
@@ -78,11 +89,11 @@ DECLARE
     inserted bigint;
 BEGIN
     FOR part IN
-        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n] ORDER BY keys[n] COLLATE "C") AS ids
+        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n]) AS ids
         FROM unnest(ns) AS n WHERE @extschema@._inbox_ring_name(declared, '') IS NOT NULL GROUP BY types[n] ORDER BY 1
     LOOP
-        IF in_ring AND cardinality(@extschema@._inbox_insert_plain_claims(part.ring_name, part.ids)) < cardinality(part.ids)
-            OR NOT in_ring AND @extschema@._inbox_ring_has_any(part.ring_name, part.ids)
+        IF in_ring AND cardinality(@extschema@._inbox_claim_sorted(part.ring_name, part.ids)) < cardinality(part.ids)
+            OR NOT in_ring AND @extschema@._inbox_find_in_ring(part.ring_name, part.ids, true) <> '{}'
         THEN
             RETURN false;
         END IF;

@@ -8,6 +8,8 @@ DECLARE
     -- without "jit = off", because a setting takes time, too. They read few rows.
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
+    -- Citus has no generic plan for their INSERT ... SELECT.
+    inserts  name[] := '{_inbox_accept_batch, _inbox_insert_claims, _inbox_insert_plain_claims, _inbox_lock_batch}';
     listed   record;
 BEGIN
     FOR listed IN
@@ -20,6 +22,8 @@ BEGIN
             IF listed.name <> ALL (frequent) THEN
                 EXECUTE format('ALTER %s SET jit TO off', listed.target);
             END IF;
+        ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+            EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
         END IF;
         IF listed.is_internal THEN
             EXECUTE format('COMMENT ON %s IS %L', listed.target, 'internal');

@@ -42,10 +42,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS tex
 LANGUAGE plpgsql AS $$
 DECLARE
     sequence text;
+    namesake @extschema@.sequence_type;
 BEGIN
     SELECT t.sequence_name INTO sequence FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
     IF NOT FOUND THEN
-        SELECT s.name INTO sequence FROM @extschema@.sequence_type s WHERE s.name = type AND @extschema@._inbox_is_untyped(s);
+        SELECT s.* INTO namesake FROM @extschema@.sequence_type s WHERE s.name = type;
+        sequence := CASE WHEN @extschema@._inbox_is_untyped(namesake) THEN type END;
     END IF;
     RETURN sequence;
 END $$;

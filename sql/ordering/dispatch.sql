@@ -1,4 +1,4 @@
--- The questions that each ordering answers in its own file. Code above this file never asks which ordering a sequence has.
+-- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
 -- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is valid.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint) RETURNS bigint

@@ -7,6 +7,13 @@ LANGUAGE sql RETURN event;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
 LANGUAGE plpgsql AS $$ BEGIN END $$;
 
+-- There are no fast paths.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN NULL::text[];
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN NULL::text[];
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,11 +1,11 @@
-//! Lookups for the SQL functions. The statements are for tables with an unexpected shape.
+//! Steps of the SQL functions. The statements are for tables with an unexpected shape.
 
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 use pgrx::prelude::*;
 
-use crate::base::Fast;
-use crate::base::spi::{Db, Statement, value};
-use crate::claims::store::{Sequenced, processed_types};
+use crate::base::spi::{Db, Statement, keeps_snapshot, value};
+use crate::base::{Fast, Script};
+use crate::claims::store::{Sequenced, claim_plain_batch, find_in_ring, processed_types};
 use crate::ordering::conditions::may_be_complete;
 use crate::ordering::declared::{Ordering, Sequence};
 use crate::ordering::records::Records;
@@ -74,4 +74,38 @@ fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: pg_sys::Function
             ))
     };
     look_up().unwrap_or(true)
+}
+
+/// Runs a step on the ring, unless SQL must do it, which knows what to do with an older snapshot.
+fn in_ring<T>(
+    ids: &Array<&str>,
+    call: pg_sys::FunctionCallInfo,
+    step: impl FnOnce(&Db, &[&str]) -> Fast<T>,
+) -> Option<T> {
+    let ids: Option<Vec<_>> = ids.iter().collect();
+    step(
+        &Db::of(Script::V5, call),
+        &ids.filter(|_| !keeps_snapshot())?,
+    )
+    .ok()
+}
+
+/// `_inbox_fast_find(ring_name, keys)`
+#[pg_extern(sql = false)]
+fn inbox_fast_find_5(
+    name: &str,
+    ids: Array<&str>,
+    call: pg_sys::FunctionCallInfo,
+) -> Option<Vec<String>> {
+    in_ring(&ids, call, |db, ids| find_in_ring(db, name, ids))
+}
+
+/// `_inbox_fast_insert(ring_name, keys)`
+#[pg_extern(sql = false)]
+fn inbox_fast_insert_5(
+    name: &str,
+    ids: Array<&str>,
+    call: pg_sys::FunctionCallInfo,
+) -> Option<Vec<String>> {
+    in_ring(&ids, call, |db, ids| claim_plain_batch(db, name, ids)).map(Vec::from_iter)
 }

@@ -54,7 +54,19 @@ fn claim_in_ring(db: &Db, name: &str, id: &str, (kind, waiter): (Kind, &str)) ->
     })
 }
 
-/// Claims many messages for a plain consumer. Returns those that are not duplicates.
+/// Returns the messages that have a committed claim in the ring.
+pub fn find_in_ring(db: &Db, name: &str, ids: &[&str]) -> Fast<Vec<String>> {
+    let ring = Ring::enter(db)?;
+    let mut claimed = Vec::new();
+    for id in ids {
+        if ring.contains(name, id)? {
+            claimed.push((*id).to_owned());
+        }
+    }
+    Ok(claimed)
+}
+
+/// Claims many messages under one name in the ring. Returns those that are not duplicates.
 pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<String>> {
     let ring = Ring::enter(db)?;
     // Two batches cannot deadlock, because both take the messages in the same order.
@@ -70,7 +82,11 @@ pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<
     let (new, others) = unknown.split_at(ring.insert_new(consumer, &unknown, || true));
     let mut claimed: HashSet<String> = new.iter().map(|id| (*id).to_owned()).collect();
     if !others.is_empty() {
-        let _wait = Wait::begin(Kind::Consumer, consumer, || {
+        let (kind, waiter) = match consumer.strip_prefix(STREAM_PREFIX) {
+            Some(message_type) => (Kind::Sequence, message_type),
+            None => (Kind::Consumer, consumer),
+        };
+        let _wait = Wait::begin(kind, waiter, || {
             others
                 .iter()
                 .filter(|id| ring.is_in_flight(consumer, id))

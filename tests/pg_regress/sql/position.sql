@@ -23,7 +23,7 @@ SELECT e.* FROM unnest('{NULL,0}'::int[]) AS place, error_of(format('SELECT entr
 SELECT * FROM entries('p', '{4}', 'late');
 SELECT * FROM entries('p', '{6}');
 SELECT * FROM entries('p', '{6}', 'twin');
-SELECT idempotence_id, "position", rejected, attempts, last_error, payload_size FROM inbox_dead_letters WHERE context_id = 'p';
+SELECT idempotence_id, "position", rejected, attempts, last_error, payload_size FROM inbox_dead_letters WHERE context_id = 'p' ORDER BY 2;
 SELECT * FROM entries('p', '{5}', 'twin');
 SELECT drain(:p);
 

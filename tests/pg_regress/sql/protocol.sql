@@ -80,7 +80,7 @@ SELECT take('pr_plain', 'guarded'), inbox_take('pr_plain', 'guarded', NULL, 'p')
 -- Rule 1: a stored row decides. Redeliveries neither use up the backoff nor overwrite it.
 SELECT inbox_record_failure('pr_line', 'r1', 'r', 'first', 'broken', backoff => '1 hour'), take('pr_line', 'r1', 'r'),
     inbox_record_failure('pr_line', 'r1', 'r', 'second', 'broken'), inbox_put('pr_line', 'r1', 'r', 'third'), polled('pr_line');
-SELECT attempts, encode(payload, 'escape'), next_attempt_at - state_changed_at BETWEEN '29 min' AND '1 hour'
+SELECT attempts, encode(payload, 'escape'), next_attempt_at - state_changed_at BETWEEN '59 min' AND '1 hour'
     FROM sequenced_message WHERE idempotence_id = 'r1' AND message_type = 'pr_line';
 SELECT take('pr_line', 'r2', 'r'), take('pr_line', 'r3', 'r'), inbox_retry(stored('r1')), polled('pr_line');
 SELECT take('pr_line', 'r1', 'another context'), take('pr_line', 'r1'), take('pr_line', 'r2', 'r');
@@ -104,8 +104,8 @@ SELECT array_agg(inbox_record_failure('pr_plain', 'budget', NULL, 'p', 'down', m
 SELECT inbox_retry(stored('budget'));
 SELECT array_agg(inbox_record_failure('pr_plain', 'budget', NULL, 'p', 'down', max_attempts => 2, backoff => '0')) FROM generate_series(1, 3);
 SELECT attempts, jsonb_array_length(errors) FROM sequenced_message WHERE idempotence_id = 'budget';
-SELECT failures, bool_and(delay BETWEEN longest / 2 AND longest), count(DISTINCT delay) > 1
-    FROM (VALUES (0, interval '10 s'), (3, '80 s'), (500, '1 hour')) AS v (failures, longest), generate_series(1, 20) AS n,
+SELECT failures, bool_and(delay BETWEEN shortest AND least(shortest * 1.25, '1 hour')), count(DISTINCT delay) > 1
+    FROM (VALUES (0, interval '10 s'), (3, '80 s'), (500, '1 hour')) AS v (failures, shortest), generate_series(1, 20) AS n,
     _inbox_backoff(failures, 1000 + n, '10 s') AS delay GROUP BY 1 ORDER BY 1;
 
 -- Rule 3: an invalid message raises an error, becomes one dead letter, and blocks nothing.
@@ -129,6 +129,11 @@ SELECT consumer, worked(consumer) FROM unnest('{pr_plain,pr_line,pr_numbers,pr_s
 SELECT inbox_record_failure('pr_typed', 't1', 't', 'p', 'e', 'pr_new'), take('pr_typed', 't2', 't', 'pr_old'), inbox_retry(stored('t1'));
 SELECT inbox_declare_sequence('pr_typed', messages => '[{"type": "pr_old"}, {"type": "pr_new"}]', ordering => 'arrival');
 SELECT inbox_retry(stored('t1')), worked('pr_typed');
+-- Two messages with one id are told apart at every isolation level.
+SELECT inbox_declare_sequence('pr_ends', messages => '[{"type": "pr_e", "final": true}]', ordering => 'position'), take('pr_ends', '1', 'k', 'pr_e', 1);
+BEGIN ISOLATION LEVEL SERIALIZABLE;
+SELECT inbox_record_failure('pr_ends', '1', 'other', 'p', 'e', 'pr_e', 1);
+COMMIT;
 -- A wrong configuration is no dead letter.
 SELECT inbox_record_failure('pr_plain', 'x', 'context', 'p', 'e');
 SELECT inbox_record_failure('pr_typed', 'x', 'context', 'p', 'e', 'pr_a');
@@ -166,6 +171,9 @@ SELECT inbox_force(stored('x3')), worked('pr_line');
 SELECT bool_and(inbox_put('pr_steps', id, 'ahead', 'p', 'pr_' || left(id, 1))) FROM unnest('{b1,a1,a2}'::text[]) AS id;
 SELECT polled('pr_steps'), take('pr_steps', 'a1', 'ahead', 'pr_a'), take('pr_steps', 'a2', 'ahead', 'pr_a'), polled('pr_steps', 1),
     take('pr_steps', 'b1', 'ahead', 'pr_b'), worked('pr_steps');
+-- Until then, its leased messages go to no second poller.
+SELECT bool_and(inbox_put('pr_steps', id, 'twice', 'p', 'pr_' || left(id, 1))) FROM unnest('{b3,a3,a4}'::text[]) AS id;
+SELECT polled('pr_steps'), take('pr_steps', 'a3', 'twice', 'pr_a'), worked('pr_steps'), take('pr_steps', 'a4', 'twice', 'pr_a');
 
 -- Rule 6: a retry that is due comes before messages that became ready later.
 SELECT inbox_put('pr_line', 'f1', 'f1', 'p'), inbox_record_failure('pr_line', 'f2', 'f2', 'p', 'e', backoff => '0'),
