@@ -226,6 +226,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_enter_ring()',
         '_inbox_fail(sequence_type, sequence_instance, sequenced_message, text, interval)',
         '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, text, integer, interval, boolean)',
+        '_inbox_fast_are_current(text, text[])',
         '_inbox_fast_find(text, text[])',
         '_inbox_fast_insert(text, text[])',
         '_inbox_find_in_ring(text, text[], boolean)',
@@ -283,7 +284,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_lock_given_instance(bigint)',
         '_inbox_lock_heads(sequence_type, text, text[], integer, bigint[])',
         '_inbox_lock_instance(bigint)',
-        '_inbox_lock_instance_of(bigint)',
         '_inbox_lock_old_instance(text, text, text, text)',
         '_inbox_lock_plain_claim(text, text)',
         '_inbox_mark_all_processed(sequence_type, text, text[])',
@@ -2442,9 +2442,13 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    current_table integer;
     key           text;
 BEGIN
+    IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
+        RETURN;
+    END IF;
+    current_table := @extschema@._inbox_enter_ring() % 3;
     FOR key IN
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
@@ -2628,16 +2632,17 @@ BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
-    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids, array_agg(n) AS places FROM unnest(ns) AS n GROUP BY 1 LOOP
+    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids FROM unnest(ns) AS n GROUP BY 1 LOOP
         known := ARRAY(
             SELECT k.id FROM unnest(part.ids) AS k (id)
-            WHERE declared.name IS NOT NULL AND (
+            WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type ORDER BY c.idempotence_id LIMIT 1) AND (
                 SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type AND c.idempotence_id = k.id));
         IF @extschema@._inbox_ring_name(declared, part.type) IS NOT NULL THEN
             known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, part.type), part.ids, with_packed);
         END IF;
         CONTINUE WHEN known = '{}';
-        FOR i IN SELECT n FROM unnest(part.places) AS n WHERE keys[n] IN (SELECT unnest(known)) LOOP
+        FOR i IN SELECT n FROM unnest(ns) AS n WHERE types[n] = part.type AND keys[n] IN (SELECT unnest(known)) LOOP
             claimed[i] := true;
         END LOOP;
     END LOOP;
@@ -2940,22 +2945,6 @@ BEGIN
         PERFORM @extschema@._inbox_raise_no_instance(instance);
     END IF;
     RETURN locked;
-END $$;
-
--- Locks the instance that a stored message belongs to. Returns NULL for a plain consumer's message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance_of(message bigint) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    current  bigint;
-BEGIN
-    PERFORM @extschema@._inbox_check_text('message_id', message::text, 20);
-    LOOP
-        SELECT m.sequence_instance_id INTO current FROM @extschema@.sequenced_message m WHERE m.id = message;
-        EXIT WHEN current IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
-        instance := @extschema@._inbox_lock_instance(current);
-    END LOOP;
-    RETURN instance;
 END $$;
 
 -- Returns the retain_until of an instance that is opened now.
@@ -3790,10 +3779,14 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    first bigint := @extschema@._inbox_first_in_line(declared, instance);
+    waiting record;
 BEGIN
-    RETURN ARRAY(
-        SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
+    SELECT m.id, m.position INTO waiting
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY m.position LIMIT 1;
+    IF NOT FOUND OR (@extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')) AND @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY[waiting.id];
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -4401,10 +4394,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
     stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
-    instance := @extschema@._inbox_lock_instance_of(stored);
-    declared := @extschema@._inbox_declaration(instance.name);
-    instance := @extschema@._inbox_settle(declared, instance);
-    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored AND m.sequence_instance_id IS NOT DISTINCT FROM instance.id;
+    IF stored IS NULL THEN
+        PERFORM @extschema@._inbox_check_text('message_id', NULL, 20);
+    END IF;
+    LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
+        instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
+        declared := @extschema@._inbox_declaration(instance.name);
+        instance := @extschema@._inbox_settle(declared, instance);
+    END LOOP;
 END $$;
 -- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the others to the
 -- code for single messages, and has the same result as that would have.
@@ -5281,7 +5280,10 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_lock_declarations();
+    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+    END IF;
+    PERFORM @extschema@._inbox_lock_declarations();
     RETURN @extschema@._inbox_declaration(consumer);
 END $$;
 
@@ -5504,7 +5506,9 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
-        instance := @extschema@._inbox_catch_up(declared, instance);
+        IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+            instance := @extschema@._inbox_catch_up(declared, instance);
+        END IF;
         SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
         is_claimed := head IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
@@ -6916,6 +6920,9 @@ LANGUAGE sql IMMUTABLE RETURN NULL::text[];
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN NULL::text[];
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_are_current(ring_name text, keys text[]) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN NULL::boolean;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$

@@ -27,6 +27,8 @@ enum Way {
     ByHand,
     Single,
     Batch,
+    /// With `Consumer::plain`, which calls `inbox_claim_batch`.
+    ClaimBatch,
     /// With `Consumer::sequence`, which calls `inbox_receive_batch`.
     ReceiveBatch,
     NamedFailure,
@@ -38,10 +40,11 @@ enum Way {
 type Case = (&'static str, &'static str, &'static str, Way, &'static str);
 
 #[rustfmt::skip]
-const CASES: [Case; 13] = [
+const CASES: [Case; 14] = [
     ("hand-written batch, unordered",  EXTENSION, "plain",      Way::ByHand,         ""),
     ("`process`, arrival",             EXTENSION, "arrival",    Way::Single,         ""),
-    ("`process_batch`, plain",         EXTENSION, "plain",      Way::Batch,          "1"),
+    ("`process_batch`, `Consumer::plain`", EXTENSION, "plain",  Way::ClaimBatch,     "1"),
+    ("plain, `Consumer::new`",         EXTENSION, "plain",      Way::Batch,          ""),
     ("arrival",                        EXTENSION, "arrival",    Way::Batch,          "0.7"),
     ("arrival, `Consumer::sequence`",  EXTENSION, "arrival",    Way::ReceiveBatch,   "0.7"),
     ("arrival, `inbox.sql`",           INBOX_SQL, "arrival",    Way::Batch,          "0.5"),
@@ -79,6 +82,7 @@ impl Row {
              ON CONFLICT DO NOTHING RETURNING message_id",
         )?;
         let consumer = match way {
+            Way::ClaimBatch => Consumer::plain(name),
             Way::ReceiveBatch => Consumer::sequence(name),
             _ => Consumer::new(name),
         };
@@ -115,7 +119,9 @@ impl Row {
         let mut blocked = Producer::new("arrival", 1);
         Ok(match self.way {
             Way::Single => self.producer.healthy(1),
-            Way::ByHand | Way::Batch | Way::ReceiveBatch => self.producer.healthy(BATCH),
+            Way::ByHand | Way::Batch | Way::ClaimBatch | Way::ReceiveBatch => {
+                self.producer.healthy(BATCH)
+            }
             Way::NamedFailure | Way::UnnamedFailure => {
                 let mut messages = self.producer.healthy(BATCH - 1);
                 messages.insert(fastrand::usize(..BATCH), blocked.message(true, 0));

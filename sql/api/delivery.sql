@@ -27,7 +27,10 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_lock_declarations();
+    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+    END IF;
+    PERFORM @extschema@._inbox_lock_declarations();
     RETURN @extschema@._inbox_declaration(consumer);
 END $$;
 
@@ -250,7 +253,9 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
-        instance := @extschema@._inbox_catch_up(declared, instance);
+        IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+            instance := @extschema@._inbox_catch_up(declared, instance);
+        END IF;
         SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
         is_claimed := head IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.

@@ -174,9 +174,13 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    current_table integer;
     key           text;
 BEGIN
+    IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
+        RETURN;
+    END IF;
+    current_table := @extschema@._inbox_enter_ring() % 3;
     FOR key IN
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (

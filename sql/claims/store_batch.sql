@@ -41,16 +41,17 @@ BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
-    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids, array_agg(n) AS places FROM unnest(ns) AS n GROUP BY 1 LOOP
+    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids FROM unnest(ns) AS n GROUP BY 1 LOOP
         known := ARRAY(
             SELECT k.id FROM unnest(part.ids) AS k (id)
-            WHERE declared.name IS NOT NULL AND (
+            WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type ORDER BY c.idempotence_id LIMIT 1) AND (
                 SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type AND c.idempotence_id = k.id));
         IF @extschema@._inbox_ring_name(declared, part.type) IS NOT NULL THEN
             known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, part.type), part.ids, with_packed);
         END IF;
         CONTINUE WHEN known = '{}';
-        FOR i IN SELECT n FROM unnest(part.places) AS n WHERE keys[n] IN (SELECT unnest(known)) LOOP
+        FOR i IN SELECT n FROM unnest(ns) AS n WHERE types[n] = part.type AND keys[n] IN (SELECT unnest(known)) LOOP
             claimed[i] := true;
         END LOOP;
     END LOOP;

@@ -51,6 +51,10 @@ LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_find_5_wrapper';
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_insert_5_wrapper';
 
+-- Whether the current table has all these claims, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_are_current(ring_name text, keys text[]) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_are_current_5_wrapper';
+
 -- The next functions look something up in an index.
 
 -- Whether a message may be stored. Does not distinguish a message type and a plain consumer of the same name.

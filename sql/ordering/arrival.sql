@@ -64,10 +64,14 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    first bigint := @extschema@._inbox_first_in_line(declared, instance);
+    waiting record;
 BEGIN
-    RETURN ARRAY(
-        SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = first);
+    SELECT m.id, m.position INTO waiting
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY m.position LIMIT 1;
+    IF NOT FOUND OR (@extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')) AND @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY[waiting.id];
 END $$;
 
 -- An instance is complete when its line is empty.

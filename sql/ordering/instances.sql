@@ -37,22 +37,6 @@ BEGIN
     RETURN locked;
 END $$;
 
--- Locks the instance that a stored message belongs to. Returns NULL for a plain consumer's message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance_of(message bigint) RETURNS @extschema@.sequence_instance
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    current  bigint;
-BEGIN
-    PERFORM @extschema@._inbox_check_text('message_id', message::text, 20);
-    LOOP
-        SELECT m.sequence_instance_id INTO current FROM @extschema@.sequenced_message m WHERE m.id = message;
-        EXIT WHEN current IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
-        instance := @extschema@._inbox_lock_instance(current);
-    END LOOP;
-    RETURN instance;
-END $$;
-
 -- Returns the retain_until of an instance that is opened now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
 LANGUAGE sql AS $$

@@ -232,8 +232,14 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
     stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
-    instance := @extschema@._inbox_lock_instance_of(stored);
-    declared := @extschema@._inbox_declaration(instance.name);
-    instance := @extschema@._inbox_settle(declared, instance);
-    SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored AND m.sequence_instance_id IS NOT DISTINCT FROM instance.id;
+    IF stored IS NULL THEN
+        PERFORM @extschema@._inbox_check_text('message_id', NULL, 20);
+    END IF;
+    LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
+        instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
+        declared := @extschema@._inbox_declaration(instance.name);
+        instance := @extschema@._inbox_settle(declared, instance);
+    END LOOP;
 END $$;

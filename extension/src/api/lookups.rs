@@ -5,7 +5,9 @@ use pgrx::prelude::*;
 
 use crate::base::spi::{Db, Statement, keeps_snapshot, value};
 use crate::base::{Fast, Script};
-use crate::claims::store::{Sequenced, claim_plain_batch, find_in_ring, processed_types};
+use crate::claims::store::{
+    Sequenced, are_current, claim_plain_batch, find_in_ring, processed_types,
+};
 use crate::ordering::conditions::may_be_complete;
 use crate::ordering::declared::{Ordering, Sequence};
 use crate::ordering::records::Records;
@@ -98,6 +100,16 @@ fn inbox_fast_find_5(
     call: pg_sys::FunctionCallInfo,
 ) -> Option<Vec<String>> {
     in_ring(&ids, call, |db, ids| find_in_ring(db, name, ids))
+}
+
+/// `_inbox_fast_are_current(ring_name, keys)`
+#[pg_extern(sql = false)]
+fn inbox_fast_are_current_5(
+    name: &str,
+    ids: Array<&str>,
+    call: pg_sys::FunctionCallInfo,
+) -> Option<bool> {
+    in_ring(&ids, call, |db, ids| are_current(db, name, ids))
 }
 
 /// `_inbox_fast_insert(ring_name, keys)`

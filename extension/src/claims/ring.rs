@@ -53,6 +53,8 @@ pub struct Ring<'a> {
     current: usize,
     current_table: Table,
     sealed: [OnceCell<Fast<Table>>; 3],
+    /// The tables that need no search: see [`Self::enter_for`].
+    lacks_name: [bool; 3],
     filter: Option<Filter>,
     packed: Option<Packed<'a>>,
 }
@@ -78,9 +80,26 @@ impl<'a> Ring<'a> {
             current,
             current_table: Table::open(db, &RING_CLAIMS[current])?,
             sealed: Default::default(),
+            lacks_name: [false; 3],
             filter: Filter::open(db, rotated_at),
             packed: packed.transpose()?,
         })
+    }
+
+    /// Enters the ring for messages of this name only. For many of them, it pays to see first which tables have the name at all.
+    pub fn enter_for(db: &'a Db, name: &str, messages: usize) -> Fast<Self> {
+        let mut ring = Self::enter(db)?;
+        if messages >= 10 {
+            for number in 0..3 {
+                let table = if number == ring.current {
+                    &ring.current_table
+                } else {
+                    ring.sealed(number)?
+                };
+                ring.lacks_name[number] = !table.contains(BY_KEY, [Key::Text(name)]);
+            }
+        }
+        Ok(ring)
     }
 
     fn sealed(&self, table: usize) -> Fast<&Table> {
@@ -93,8 +112,8 @@ impl<'a> Ring<'a> {
         let filter = self.filter.as_ref();
         let is_excluded = filter.is_some_and(|filter| filter.excludes(consumer, message_id));
         let distances = if is_excluded { 0..0 } else { 1..3 };
-        let current = self.current;
-        distances.map(move |distance| (current + distance) % 3)
+        let tables = distances.map(|distance| (self.current + distance) % 3);
+        tables.filter(|table| !self.lacks_name[*table])
     }
 
     /// Whether one of the two sealed tables has the claim, or it is packed. Waits while another transaction is giving it back.
@@ -118,8 +137,13 @@ impl<'a> Ring<'a> {
 
     /// Whether one of the tables has the claim, or it is packed.
     pub fn contains(&self, consumer: &str, message_id: &str) -> Fast<bool> {
+        Ok(self.is_current(consumer, message_id) || self.is_sealed(consumer, message_id)?)
+    }
+
+    /// Whether the current table has the claim.
+    pub fn is_current(&self, consumer: &str, message_id: &str) -> bool {
         let key = [Key::Text(consumer), Key::Text(message_id)];
-        Ok(self.current_table.contains(BY_KEY, key) || self.is_sealed(consumer, message_id)?)
+        !self.lacks_name[self.current] && self.current_table.contains(BY_KEY, key)
     }
 
     /// Whether another open transaction has the claim in the current table.

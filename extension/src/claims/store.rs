@@ -56,7 +56,7 @@ fn claim_in_ring(db: &Db, name: &str, id: &str, (kind, waiter): (Kind, &str)) ->
 
 /// Returns the messages that have a committed claim in the ring.
 pub fn find_in_ring(db: &Db, name: &str, ids: &[&str]) -> Fast<Vec<String>> {
-    let ring = Ring::enter(db)?;
+    let ring = Ring::enter_for(db, name, ids.len())?;
     let mut claimed = Vec::new();
     for id in ids {
         if ring.contains(name, id)? {
@@ -66,9 +66,15 @@ pub fn find_in_ring(db: &Db, name: &str, ids: &[&str]) -> Fast<Vec<String>> {
     Ok(claimed)
 }
 
+/// Whether the current table of the ring has the claims of all these messages.
+pub fn are_current(db: &Db, name: &str, ids: &[&str]) -> Fast<bool> {
+    let ring = Ring::enter(db)?;
+    Ok(ids.iter().all(|id| ring.is_current(name, id)))
+}
+
 /// Claims many messages under one name in the ring. Returns those that are not duplicates.
 pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<String>> {
-    let ring = Ring::enter(db)?;
+    let ring = Ring::enter_for(db, consumer, ids.len())?;
     // Two batches cannot deadlock, because both take the messages in the same order.
     let mut sorted = ids.to_vec();
     sorted.sort_unstable();
