@@ -189,6 +189,25 @@ BEGIN
     END;
 END $$;
 
+-- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique index sees it. The probe
+-- is rolled back, so its instance need not exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        BEGIN
+            INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+            VALUES (@extschema@._inbox_type_of(name), key, CASE WHEN @extschema@._inbox_is_stream_name(name) THEN -1 END, 'FAILED')
+            ON CONFLICT DO NOTHING;
+            RAISE foreign_key_violation;
+        EXCEPTION
+            WHEN foreign_key_violation THEN NULL;
+        END;
+    END LOOP;
+END $$;
+
 -- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if another
 -- transaction has stored it while the caller waited. "home" is NULL for a message without a context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(home @extschema@.sequence_type, consumer text, claim_names text[], key text) RETURNS boolean
@@ -197,6 +216,8 @@ BEGIN
     IF @extschema@._inbox_is_claimed_as(claim_names[2:], key) OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
         RETURN false;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
     END IF;
     RETURN true;
 END $$;

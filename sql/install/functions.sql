@@ -106,6 +106,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_check_duplicate(sequence_type, text, sequenced_message, boolean)',
         '_inbox_check_key(text, text, text, text)',
         '_inbox_check_limit(text, bigint, bigint, text)',
+        '_inbox_check_not_stored_since(text[], text)',
         '_inbox_check_parallel(text, anyarray, integer)',
         '_inbox_check_position(text, bigint)',
         '_inbox_check_retry_policy(integer, interval)',

@@ -56,6 +56,9 @@ permutation h_begin h_take o_take_plain h_done
 permutation h_begin h_take_plain o_take h_done
 permutation h_begin h_take_plain o_batch h_done
 permutation o_snapshot h_begin h_take_plain h_done o_take o_end
+permutation o_snapshot h_fail_plain o_take o_end
+permutation o_snapshot h_fail o_take_plain o_end
+permutation o_snapshot o_take_plain o_end
 permutation h_begin h_claim o_receive h_commit
 # A declaration can move the claims of a sequence, so it waits for those in flight.
 permutation o_instance h_begin h_claim_number o_redeclare h_commit
