@@ -141,10 +141,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('public', 'owner', 'standalone', ARRAY[
         'inbox_version()']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_accept(sequence_type, sequenced_message, sequence_instance, bigint, text, text, text, boolean)',
+        '_inbox_accept(sequence_type, sequenced_message, bytea, sequence_instance, bigint, text, text, text, boolean)',
         '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], bigint[])',
         '_inbox_admit(sequence_type, text, text, text, bigint, boolean)',
-        '_inbox_admit_delivery(sequence_type, text, sequenced_message, text[], text)',
+        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], text)',
         '_inbox_advance(sequence_type, sequence_instance, bigint)',
         '_inbox_always_has_instance(sequence_type)',
         '_inbox_annotate_claim(text, text, jsonb)',
@@ -225,8 +225,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_due_types(text[])',
         '_inbox_encode_ranges(int8multirange)',
         '_inbox_enter_ring()',
-        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, text, interval)',
-        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, text, integer, interval, boolean)',
+        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)',
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, integer, interval, boolean)',
         '_inbox_fast_are_current(text, text[])',
         '_inbox_fast_find(text, text[])',
         '_inbox_fast_insert(text, text[])',
@@ -274,7 +274,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_is_untyped(sequence_type)',
         '_inbox_is_valid_key(text, text)',
         '_inbox_keep_claim(text, text, integer)',
-        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, text[], boolean, text)',
+        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)',
         '_inbox_keep_streams(integer)',
         '_inbox_key_type(boolean, text, text, text)',
         '_inbox_lacks_claims(inbox_claim_run)',
@@ -295,7 +295,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_message_has_passed(bigint)',
         '_inbox_missing_types(bigint, jsonb, text[])',
         '_inbox_names_of(text)',
-        '_inbox_new_message(text, text, bigint, bytea, bytea, jsonb)',
+        '_inbox_new_message(text, text, bigint, bytea, jsonb)',
         '_inbox_next_rotation(inbox_claim_ring)',
         '_inbox_no_payload()',
         '_inbox_no_payload_text()',
@@ -324,7 +324,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_start(sequence_type, sequence_instance, bigint)',
         '_inbox_position_waits_for(bigint)',
         '_inbox_processed_types(bigint, text[])',
-        '_inbox_put(sequence_type, text, text, sequenced_message)',
+        '_inbox_put(sequence_type, text, text, sequenced_message, bytea)',
         '_inbox_raise_bad_messages(text)',
         '_inbox_raise_invalid(text, text, text)',
         '_inbox_raise_no_instance(bigint)',
@@ -357,20 +357,20 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_rows_in_runs(inbox_claim_ring)',
         '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[], jsonb[])',
         '_inbox_save_instance(sequence_type, sequence_instance)',
-        '_inbox_screen(sequence_type, text, text, sequenced_message, text)',
+        '_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text)',
         '_inbox_sequence_of(text)',
         '_inbox_set_lock_timeout(text)',
         '_inbox_settle(sequence_type, sequence_instance)',
         '_inbox_shorten(text)',
-        '_inbox_store_failure(sequenced_message)',
-        '_inbox_store_message(sequenced_message)',
+        '_inbox_store_failure(sequenced_message, bytea)',
+        '_inbox_store_message(sequenced_message, bytea)',
         '_inbox_stored_copy(text, text[], text)',
         '_inbox_stores(bigint, text)',
         '_inbox_stream_name(text)',
-        '_inbox_substitute_id(text, sequenced_message)',
+        '_inbox_substitute_id(text, sequenced_message, bytea)',
         '_inbox_suspects()',
         '_inbox_sweep(text[])',
-        '_inbox_take(sequence_type, text, text, sequenced_message)',
+        '_inbox_take(sequence_type, text, text, sequenced_message, bytea)',
         '_inbox_try_hand_out(bigint, bigint)',
         '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_type_of(text)',
@@ -380,7 +380,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_warn_of_missing_context(text, text)',
         '_inbox_with_successors(bigint[], integer)',
         '_inbox_without_content(sequenced_message)',
-        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message, text, interval, integer)']),
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message, text, interval, integer)']),
     ('internal', 'any', 'extension', ARRAY[
         '_inbox_check_dump(regclass)']),
     ('internal', 'any', 'uncompiled', ARRAY[
@@ -3045,7 +3045,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
     SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;
--- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id.
+-- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id. Its
+-- payload is a separate argument, because PL/pgSQL copies a row at each call.
 
 -- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot hide it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
@@ -3055,7 +3056,7 @@ LANGUAGE sql IMMUTABLE RETURN interval '100 years';
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(state text, next_attempt_at timestamptz, state_changed_at timestamptz) RETURNS timestamptz
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, payload bytea, message_key bytea, headers jsonb)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3064,7 +3065,6 @@ BEGIN
     message.message_type := type;
     message.idempotence_id := key;
     message.position := place;
-    message.payload := payload;
     message.message_key := message_key;
     message.headers := headers;
     RETURN message;
@@ -3073,7 +3073,7 @@ END $$;
 -- Returns a stored message without its content, which then need not be written again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
 LANGUAGE sql AS $$
-SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL) $$;
+SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -3095,21 +3095,21 @@ BEGIN
 END $$;
 
 -- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
     due    timestamptz := CASE WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating() END;
     stored bigint;
 BEGIN
-    PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
+    PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
     INSERT INTO @extschema@.sequenced_message AS m
         (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, last_error,
          next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone)
     VALUES
         (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
          message.rejected_because IS NOT NULL, message.rejected_because, message.last_error,
-         due, now, message.payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
+         due, now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
         created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
@@ -3142,7 +3142,7 @@ BEGIN
 END $$;
 
 -- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -3154,7 +3154,7 @@ BEGIN
     VALUES
         (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
          message.rejected_because IS NOT NULL, message.rejected_because, message.attempts, left(message.last_error, 1000000), failure,
-         message.next_attempt_at, now, message.payload, message.message_key, message.headers, message.label,
+         message.next_attempt_at, now, new_payload, message.message_key, message.headers, message.label,
          message.is_tombstone IS TRUE, message.invalid)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
@@ -4175,7 +4175,7 @@ END $$;
 -- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process" it, and is stored as
 -- READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says that the instance has a READY message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, instance @extschema@.sequence_instance,
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea, instance @extschema@.sequence_instance,
     place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4202,7 +4202,7 @@ BEGIN
         ELSE
             PERFORM @extschema@._inbox_save_instance(declared, instance);
         END IF;
-        stored := @extschema@._inbox_store_message(message);
+        stored := @extschema@._inbox_store_message(message, payload);
         released := @extschema@._inbox_stores(instance.id, 'READY');
     END IF;
     IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
@@ -4228,7 +4228,8 @@ BEGIN
         verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, true);
         instance := verdict.instance;
         PERFORM @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
+            declared, message, message.payload,
+            verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
@@ -4342,8 +4343,8 @@ END $$;
 
 -- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
-    error text, retry_after interval, failures integer)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    known @extschema@.sequenced_message, error text, retry_after interval, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4357,7 +4358,7 @@ BEGIN
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
     message.attempts := failures;
     message.last_error := error;
-    PERFORM @extschema@._inbox_store_failure(message);
+    PERFORM @extschema@._inbox_store_failure(message, payload);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
@@ -4370,7 +4371,8 @@ END $$;
 -- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
 -- is already processed or skipped, or if another instance has accepted it since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, error text, retry_after interval)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    error text, retry_after interval)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4383,7 +4385,7 @@ DECLARE
 BEGIN
     claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id, is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
     IF claim.is_deleted THEN
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
@@ -4405,6 +4407,7 @@ BEGIN
         declared := @extschema@._inbox_declaration(instance.name);
         instance := @extschema@._inbox_settle(declared, instance);
     END LOOP;
+    message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;
 -- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the others to the
 -- code for single messages, and has the same result as that would have.
@@ -4953,7 +4956,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
+    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers);
     declared @extschema@.sequence_type;
     verdict  record;
     accepted record;
@@ -4976,7 +4979,7 @@ BEGIN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
         accepted := @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
         message_id := accepted.stored;
@@ -5183,7 +5186,7 @@ BEGIN
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;
     RETURN @extschema@._inbox_fail(
-        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers), error, retry_after);
+        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
@@ -5201,7 +5204,7 @@ BEGIN
     END IF;
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
-        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), error, retry_after);
+        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';
@@ -5300,7 +5303,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message := @extschema@._inbox_new_message(
         @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
-        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, payload, message_key, headers);
+        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key, headers);
 BEGIN
     message.label := type;
     message.is_tombstone := payload IS NULL;
@@ -5354,14 +5357,14 @@ BEGIN
 END $$;
 
 -- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message, payload bytea) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
 BEGIN
     IF coalesce(message.idempotence_id, '') = '' THEN
         identity := identity || jsonb_build_array(
-            encode(sha256(message.payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
+            encode(sha256(payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
     END IF;
     RETURN 'invalid:' || encode(sha256(convert_to(identity::text, getdatabaseencoding())), 'hex');
 END $$;
@@ -5395,7 +5398,7 @@ END $$;
 -- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
 -- unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, intent text,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea, intent text,
     OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5429,11 +5432,11 @@ BEGIN
             message.position := @extschema@._inbox_given_position(declared, message.position);
         END IF;
         IF is_new AND intent = 'fail' THEN
-            PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
+            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
         END IF;
     EXCEPTION
         WHEN data_exception OR undefined_object THEN
-            substitute := @extschema@._inbox_substitute_id(context, message);
+            substitute := @extschema@._inbox_substitute_id(context, message, payload);
             stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
             is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
             IF is_new AND intent <> 'fail' THEN
@@ -5486,7 +5489,7 @@ END $$;
 -- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process, "intent" says what
 -- happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to the caller.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, claim_names text[], intent text)
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea, claim_names text[], intent text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5505,7 +5508,7 @@ BEGIN
         RETURN 'duplicate';
     ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
         PERFORM @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
     END IF;
     RETURN verdict.decision;
 END $$;
@@ -5558,10 +5561,11 @@ BEGIN
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'take');
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'take');
     turn     record;
     decision text := 'duplicate';
 BEGIN
@@ -5576,7 +5580,7 @@ BEGIN
             decision := 'process';
         END IF;
     ELSIF screened.is_new THEN
-        decision := @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'take');
+        decision := @extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'take');
     END IF;
     PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
     RETURN decision = 'process';
@@ -5590,19 +5594,21 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
 BEGIN
-    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(declared, consumer, context, @extschema@._inbox_delivery(
-        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers)));
+    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
+        declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes));
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored for later';
 
 -- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the next transaction that
 -- has the lock gives it its place. Only the resend of a failed message waits, because it already has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'put');
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'put');
     busy     bigint;
     decision text := 'duplicate';
 BEGIN
@@ -5613,11 +5619,11 @@ BEGIN
         IF @extschema@._inbox_claim_delivery(CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id) THEN
             message.sequence_instance_id := busy;
             message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
-            PERFORM @extschema@._inbox_store_message(message);
+            PERFORM @extschema@._inbox_store_message(message, payload);
             decision := 'buffered';
         END IF;
     ELSIF screened.is_new THEN
-        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'put'), 'process', 'buffered');
+        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'put'), 'process', 'buffered');
     END IF;
     PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
     RETURN decision <> 'duplicate';
@@ -5631,9 +5637,10 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
 BEGIN
-    RETURN @extschema@._inbox_put(declared, consumer, context, @extschema@._inbox_delivery(
-        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers));
+    RETURN @extschema@._inbox_put(
+        declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';
@@ -5654,7 +5661,7 @@ END;
 
 -- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
-    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
     error text, max_attempts integer, backoff interval, is_conflict boolean)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -5666,14 +5673,14 @@ DECLARE
     END;
 BEGIN
     PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(home, instance, message, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
+    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
     RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
 -- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes a plain message,
 -- which holds nothing back, if need be with a substitute id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea,
     claim_names text[], has_key boolean, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -5682,14 +5689,14 @@ DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
     -- It may be invalid because it is too large. pg_dump still has to be able to read it.
-    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(message.payload), 0)::bigint
+    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(payload), 0)::bigint
         + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456, 'bytes');
     message.invalid := jsonb_build_object('consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
     IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id) AND NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
         message.message_type := consumer;
         claim_names := consumer || array_remove(claim_names, consumer);
     ELSIF NOT has_key THEN
-        message.idempotence_id := @extschema@._inbox_substitute_id(context, message);
+        message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
         message.message_type := consumer;
         claim_names := ARRAY[consumer];
     ELSIF context IS NOT NULL THEN
@@ -5698,7 +5705,7 @@ BEGIN
         message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
     END IF;
     IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, problem, 1, '0', false);
+        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, problem, 1, '0', false);
     END IF;
     RETURN 'ignored';
 END $$;
@@ -5713,9 +5720,9 @@ RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers);
-    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, 'fail');
+    bytes       bytea := @extschema@._inbox_payload(payload, payload_text);
+    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
     is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
     turn        record;
     stored      @extschema@.sequenced_message;
@@ -5726,19 +5733,20 @@ BEGIN
         IF turn.is_claimed THEN
             stored := @extschema@._inbox_without_content(turn.message);
             IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
-                stored.payload := message.payload;
                 stored.is_tombstone := message.is_tombstone;
+            ELSE
+                bytes := NULL;
             END IF;
-            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, error, max_attempts, backoff, is_conflict);
+            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, bytes, error, max_attempts, backoff, is_conflict);
         END IF;
     ELSIF screened.is_new AND screened.problem IS NOT NULL THEN
-        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, screened.claim_names, screened.has_key, screened.problem);
+        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
     ELSIF screened.is_new AND context IS NULL THEN
         IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
-            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, error, max_attempts, backoff, is_conflict);
+            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, error, max_attempts, backoff, is_conflict);
         END IF;
-    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'fail') = 'process' THEN
-        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, error, max_attempts, backoff, is_conflict);
+    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail') = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts, backoff, is_conflict);
     END IF;
     -- If inbox_take() was not rolled back, 'ignored' could lose the message.
     IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL AND screened.stored IS NULL THEN
@@ -5979,7 +5987,8 @@ BEGIN
     FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, ids, contexts) LOOP
         message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
         results[i] := CASE intent
-            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message) ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message)
+            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
+            ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
         END;
     END LOOP;
     RETURN results;
@@ -6147,7 +6156,8 @@ BEGIN
             IF expired.leased_alone THEN
                 PERFORM @extschema@._inbox_fail_claimed(
                     CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(expired.sequence_instance_id),
-                    @extschema@._inbox_without_content(expired), 'the lease expired: the consumer crashed while it handled the message, or never took it',
+                    @extschema@._inbox_without_content(expired), NULL,
+                    'the lease expired: the consumer crashed while it handled the message, or never took it',
                     max_attempts, backoff, false);
                 heads := array_remove(heads, expired.id);
             ELSE

@@ -188,7 +188,8 @@ BEGIN
     FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, ids, contexts) LOOP
         message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
         results[i] := CASE intent
-            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message) ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message)
+            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
+            ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
         END;
     END LOOP;
     RETURN results;

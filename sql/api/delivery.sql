@@ -46,7 +46,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message := @extschema@._inbox_new_message(
         @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
-        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, payload, message_key, headers);
+        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key, headers);
 BEGIN
     message.label := type;
     message.is_tombstone := payload IS NULL;
@@ -100,14 +100,14 @@ BEGIN
 END $$;
 
 -- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message, payload bytea) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
 BEGIN
     IF coalesce(message.idempotence_id, '') = '' THEN
         identity := identity || jsonb_build_array(
-            encode(sha256(message.payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
+            encode(sha256(payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
     END IF;
     RETURN 'invalid:' || encode(sha256(convert_to(identity::text, getdatabaseencoding())), 'hex');
 END $$;
@@ -141,7 +141,7 @@ END $$;
 -- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
 -- unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, intent text,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea, intent text,
     OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -175,11 +175,11 @@ BEGIN
             message.position := @extschema@._inbox_given_position(declared, message.position);
         END IF;
         IF is_new AND intent = 'fail' THEN
-            PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
+            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
         END IF;
     EXCEPTION
         WHEN data_exception OR undefined_object THEN
-            substitute := @extschema@._inbox_substitute_id(context, message);
+            substitute := @extschema@._inbox_substitute_id(context, message, payload);
             stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
             is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
             IF is_new AND intent <> 'fail' THEN
@@ -232,7 +232,7 @@ END $$;
 -- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process, "intent" says what
 -- happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to the caller.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, claim_names text[], intent text)
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea, claim_names text[], intent text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -251,7 +251,7 @@ BEGIN
         RETURN 'duplicate';
     ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
         PERFORM @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
     END IF;
     RETURN verdict.decision;
 END $$;

@@ -34,7 +34,7 @@ BEGIN
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;
     RETURN @extschema@._inbox_fail(
-        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers), error, retry_after);
+        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
@@ -52,7 +52,7 @@ BEGIN
     END IF;
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
-        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), error, retry_after);
+        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';

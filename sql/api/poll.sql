@@ -107,7 +107,8 @@ BEGIN
             IF expired.leased_alone THEN
                 PERFORM @extschema@._inbox_fail_claimed(
                     CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(expired.sequence_instance_id),
-                    @extschema@._inbox_without_content(expired), 'the lease expired: the consumer crashed while it handled the message, or never took it',
+                    @extschema@._inbox_without_content(expired), NULL,
+                    'the lease expired: the consumer crashed while it handled the message, or never took it',
                     max_attempts, backoff, false);
                 heads := array_remove(heads, expired.id);
             ELSE

@@ -47,7 +47,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, payload, message_key, headers);
+    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers);
     declared @extschema@.sequence_type;
     verdict  record;
     accepted record;
@@ -70,7 +70,7 @@ BEGIN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
         accepted := @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
         message_id := accepted.stored;

@@ -8,10 +8,11 @@ BEGIN
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'take');
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'take');
     turn     record;
     decision text := 'duplicate';
 BEGIN
@@ -26,7 +27,7 @@ BEGIN
             decision := 'process';
         END IF;
     ELSIF screened.is_new THEN
-        decision := @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'take');
+        decision := @extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'take');
     END IF;
     PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
     RETURN decision = 'process';
@@ -40,19 +41,21 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
 BEGIN
-    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(declared, consumer, context, @extschema@._inbox_delivery(
-        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers)));
+    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
+        declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes));
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored for later';
 
 -- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the next transaction that
 -- has the lock gives it its place. Only the resend of a failed message waits, because it already has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, 'put');
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'put');
     busy     bigint;
     decision text := 'duplicate';
 BEGIN
@@ -63,11 +66,11 @@ BEGIN
         IF @extschema@._inbox_claim_delivery(CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id) THEN
             message.sequence_instance_id := busy;
             message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
-            PERFORM @extschema@._inbox_store_message(message);
+            PERFORM @extschema@._inbox_store_message(message, payload);
             decision := 'buffered';
         END IF;
     ELSIF screened.is_new THEN
-        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'put'), 'process', 'buffered');
+        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'put'), 'process', 'buffered');
     END IF;
     PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
     RETURN decision <> 'duplicate';
@@ -81,9 +84,10 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
 BEGIN
-    RETURN @extschema@._inbox_put(declared, consumer, context, @extschema@._inbox_delivery(
-        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers));
+    RETURN @extschema@._inbox_put(
+        declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';
@@ -104,7 +108,7 @@ END;
 
 -- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
-    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
     error text, max_attempts integer, backoff interval, is_conflict boolean)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -116,14 +120,14 @@ DECLARE
     END;
 BEGIN
     PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(home, instance, message, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
+    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
     RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
 -- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes a plain message,
 -- which holds nothing back, if need be with a substitute id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea,
     claim_names text[], has_key boolean, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -132,14 +136,14 @@ DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
     -- It may be invalid because it is too large. pg_dump still has to be able to read it.
-    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(message.payload), 0)::bigint
+    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(payload), 0)::bigint
         + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456, 'bytes');
     message.invalid := jsonb_build_object('consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
     IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id) AND NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
         message.message_type := consumer;
         claim_names := consumer || array_remove(claim_names, consumer);
     ELSIF NOT has_key THEN
-        message.idempotence_id := @extschema@._inbox_substitute_id(context, message);
+        message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
         message.message_type := consumer;
         claim_names := ARRAY[consumer];
     ELSIF context IS NOT NULL THEN
@@ -148,7 +152,7 @@ BEGIN
         message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
     END IF;
     IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, problem, 1, '0', false);
+        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, problem, 1, '0', false);
     END IF;
     RETURN 'ignored';
 END $$;
@@ -163,9 +167,9 @@ RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, @extschema@._inbox_payload(payload, payload_text), type, position, message_key, headers);
-    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, 'fail');
+    bytes       bytea := @extschema@._inbox_payload(payload, payload_text);
+    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
     is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
     turn        record;
     stored      @extschema@.sequenced_message;
@@ -176,19 +180,20 @@ BEGIN
         IF turn.is_claimed THEN
             stored := @extschema@._inbox_without_content(turn.message);
             IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
-                stored.payload := message.payload;
                 stored.is_tombstone := message.is_tombstone;
+            ELSE
+                bytes := NULL;
             END IF;
-            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, error, max_attempts, backoff, is_conflict);
+            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, bytes, error, max_attempts, backoff, is_conflict);
         END IF;
     ELSIF screened.is_new AND screened.problem IS NOT NULL THEN
-        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, screened.claim_names, screened.has_key, screened.problem);
+        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
     ELSIF screened.is_new AND context IS NULL THEN
         IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
-            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, error, max_attempts, backoff, is_conflict);
+            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, error, max_attempts, backoff, is_conflict);
         END IF;
-    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, screened.claim_names, 'fail') = 'process' THEN
-        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, error, max_attempts, backoff, is_conflict);
+    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail') = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts, backoff, is_conflict);
     END IF;
     -- If inbox_take() was not rolled back, 'ignored' could lose the message.
     IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL AND screened.stored IS NULL THEN

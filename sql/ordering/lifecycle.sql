@@ -12,7 +12,7 @@ END $$;
 -- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process" it, and is stored as
 -- READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says that the instance has a READY message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, instance @extschema@.sequence_instance,
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea, instance @extschema@.sequence_instance,
     place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -39,7 +39,7 @@ BEGIN
         ELSE
             PERFORM @extschema@._inbox_save_instance(declared, instance);
         END IF;
-        stored := @extschema@._inbox_store_message(message);
+        stored := @extschema@._inbox_store_message(message, payload);
         released := @extschema@._inbox_stores(instance.id, 'READY');
     END IF;
     IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
@@ -65,7 +65,8 @@ BEGIN
         verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, true);
         instance := verdict.instance;
         PERFORM @extschema@._inbox_accept(
-            declared, message, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
+            declared, message, message.payload,
+            verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
@@ -179,8 +180,8 @@ END $$;
 
 -- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
-    error text, retry_after interval, failures integer)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    known @extschema@.sequenced_message, error text, retry_after interval, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -194,7 +195,7 @@ BEGIN
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
     message.attempts := failures;
     message.last_error := error;
-    PERFORM @extschema@._inbox_store_failure(message);
+    PERFORM @extschema@._inbox_store_failure(message, payload);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
@@ -207,7 +208,8 @@ END $$;
 -- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
 -- is already processed or skipped, or if another instance has accepted it since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, error text, retry_after interval)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    error text, retry_after interval)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -220,7 +222,7 @@ DECLARE
 BEGIN
     claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id, is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
     IF claim.is_deleted THEN
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
@@ -242,4 +244,5 @@ BEGIN
         declared := @extschema@._inbox_declaration(instance.name);
         instance := @extschema@._inbox_settle(declared, instance);
     END LOOP;
+    message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;

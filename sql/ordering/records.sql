@@ -1,4 +1,5 @@
--- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id.
+-- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id. Its
+-- payload is a separate argument, because PL/pgSQL copies a row at each call.
 
 -- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot hide it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
@@ -8,7 +9,7 @@ LANGUAGE sql IMMUTABLE RETURN interval '100 years';
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(state text, next_attempt_at timestamptz, state_changed_at timestamptz) RETURNS timestamptz
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, payload bytea, message_key bytea, headers jsonb)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -17,7 +18,6 @@ BEGIN
     message.message_type := type;
     message.idempotence_id := key;
     message.position := place;
-    message.payload := payload;
     message.message_key := message_key;
     message.headers := headers;
     RETURN message;
@@ -26,7 +26,7 @@ END $$;
 -- Returns a stored message without its content, which then need not be written again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
 LANGUAGE sql AS $$
-SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL, NULL) $$;
+SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -48,21 +48,21 @@ BEGIN
 END $$;
 
 -- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
     due    timestamptz := CASE WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating() END;
     stored bigint;
 BEGIN
-    PERFORM @extschema@._inbox_check_content(message.payload, message.message_key, message.headers);
+    PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
     INSERT INTO @extschema@.sequenced_message AS m
         (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, last_error,
          next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone)
     VALUES
         (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
          message.rejected_because IS NOT NULL, message.rejected_because, message.last_error,
-         due, now, message.payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
+         due, now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
         created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
@@ -95,7 +95,7 @@ BEGIN
 END $$;
 
 -- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -107,7 +107,7 @@ BEGIN
     VALUES
         (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
          message.rejected_because IS NOT NULL, message.rejected_because, message.attempts, left(message.last_error, 1000000), failure,
-         message.next_attempt_at, now, message.payload, message.message_key, message.headers, message.label,
+         message.next_attempt_at, now, new_payload, message.message_key, message.headers, message.label,
          message.is_tombstone IS TRUE, message.invalid)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
