@@ -76,7 +76,7 @@ BEGIN
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
     WHERE m.id = message_id;
-    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id), @extschema@._inbox_release_successors(opened.declared, opened.instance);
+    PERFORM @extschema@._inbox_release_successors(opened.declared, opened.instance);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip IS

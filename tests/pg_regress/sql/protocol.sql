@@ -167,7 +167,10 @@ SELECT polled('pr_line', 4), polled('pr_line'), take('pr_line', 'y1', 'y'), poll
 SELECT inbox_record_failure('pr_line', 'x1', 'x', 'p', 'e', backoff => '0'), take('pr_line', 'x2', 'x'), polled('pr_line', 1),
     take('pr_line', 'x1', 'x'), polled('pr_line');
 SELECT inbox_force(stored('x3')), worked('pr_line');
--- It is also released when an older message gets ahead.
+-- Skipping a successor leaves the lease alone.
+SELECT inbox_put('pr_line', 'z1', 'z', 'p'), inbox_put('pr_line', 'z2', 'z', 'p'), polled('pr_line'), inbox_skip(stored('z2')), polled('pr_line'),
+    take('pr_line', 'z1', 'z');
+-- The context is released when an older message gets ahead.
 SELECT bool_and(inbox_put('pr_steps', id, 'ahead', 'p', 'pr_' || left(id, 1))) FROM unnest('{b1,a1,a2}'::text[]) AS id;
 SELECT polled('pr_steps'), take('pr_steps', 'a1', 'ahead', 'pr_a'), take('pr_steps', 'a2', 'ahead', 'pr_a'), polled('pr_steps', 1),
     take('pr_steps', 'b1', 'ahead', 'pr_b'), worked('pr_steps');
