@@ -374,6 +374,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_try_hand_out(bigint, bigint)',
         '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_type_of(text)',
+        '_inbox_types_in(text[], integer[])',
         '_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])',
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
         '_inbox_waits_for(bigint, text[])',
@@ -2621,30 +2622,45 @@ BEGIN
     RETURN claimed;
 END $$;
 
+-- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR over a query: its
+-- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF types[1] = ALL (types) AND ns <> '{}' THEN
+        RETURN ARRAY[types[1]];
+    END IF;
+    RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
+END $$;
+
 -- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[], with_packed boolean) RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
-    part    record;
+    type    text;
+    ids     text[];
     known   text[];
+    lookup  jsonb;
     i       integer;
 BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
-    FOR part IN SELECT types[n] AS type, array_agg(keys[n]) AS ids FROM unnest(ns) AS n GROUP BY 1 LOOP
+    FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
+        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
         known := ARRAY(
-            SELECT k.id FROM unnest(part.ids) AS k (id)
+            SELECT k.id FROM unnest(ids) AS k (id)
             WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type ORDER BY c.idempotence_id LIMIT 1) AND (
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = part.type AND c.idempotence_id = k.id));
-        IF @extschema@._inbox_ring_name(declared, part.type) IS NOT NULL THEN
-            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, part.type), part.ids, with_packed);
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
+                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
+        IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, with_packed);
         END IF;
         CONTINUE WHEN known = '{}';
-        FOR i IN SELECT n FROM unnest(ns) AS n WHERE types[n] = part.type AND keys[n] IN (SELECT unnest(known)) LOOP
-            claimed[i] := true;
+        lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
+        FOREACH i IN ARRAY ns LOOP
+            claimed[i] := claimed[i] OR types[i] = type AND jsonb_exists(lookup, keys[i]);
         END LOOP;
     END LOOP;
     RETURN claimed;
@@ -2678,15 +2694,14 @@ LANGUAGE plpgsql AS $$
 DECLARE
     now      timestamptz := clock_timestamp();
     in_ring  boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    part     record;
+    type     text;
+    ids      text[];
     inserted bigint;
 BEGIN
-    FOR part IN
-        SELECT @extschema@._inbox_ring_name(declared, types[n]) COLLATE "C" AS ring_name, array_agg(keys[n]) AS ids
-        FROM unnest(ns) AS n WHERE @extschema@._inbox_ring_name(declared, '') IS NOT NULL GROUP BY types[n] ORDER BY 1
-    LOOP
-        IF in_ring AND cardinality(@extschema@._inbox_claim_sorted(part.ring_name, part.ids)) < cardinality(part.ids)
-            OR NOT in_ring AND @extschema@._inbox_find_in_ring(part.ring_name, part.ids, true) <> '{}'
+    FOREACH type IN ARRAY CASE WHEN @extschema@._inbox_ring_name(declared, '') IS NULL THEN '{}' ELSE @extschema@._inbox_types_in(types, ns) END LOOP
+        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
+        IF in_ring AND cardinality(@extschema@._inbox_claim_sorted(@extschema@._inbox_ring_name(declared, type), ids)) < cardinality(ids)
+            OR NOT in_ring AND @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, true) <> '{}'
         THEN
             RETURN false;
         END IF;

@@ -39,7 +39,7 @@ const fn limit(highest: u64, far_above: u64, call: &'static str) -> Limit {
     }
 }
 
-const LIMITS: [Limit; 18] = [
+const LIMITS: [Limit; 19] = [
     limit(512, 10_000_000, "SELECT inbox_claim(repeat('x', {n}), 'm')"),
     limit(
         512,
@@ -80,6 +80,13 @@ const LIMITS: [Limit; 18] = [
         1_000_000,
         10_000_000,
         "SELECT inbox_claim_batch('billing', array_fill('m'::text, ARRAY[{n}]))",
+    ),
+    // New messages, then the same as duplicates.
+    limit(
+        10_000,
+        1_000_000,
+        "SELECT inbox_take_batch('batch', ids, payload_texts => ids), inbox_done(), inbox_put_batch('batch', ids, payload_texts => ids)
+         FROM (SELECT array_agg(i::text) FROM generate_series(1, {n}) AS i) AS b (ids)",
     ),
     limit(
         1000,

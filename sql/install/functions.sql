@@ -308,6 +308,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_try_hand_out(bigint, bigint)',
         '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_type_of(text)',
+        '_inbox_types_in(text[], integer[])',
         '_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])',
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
         '_inbox_waits_for(bigint, text[])',
