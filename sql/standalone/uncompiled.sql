@@ -63,12 +63,13 @@ LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
     'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
 
+-- As an entry point it gets a generic plan. A custom plan would copy the payload.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id text, context_id text,
     payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
     FROM @extschema@._inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
