@@ -210,6 +210,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_count(text, text, text)',
         '_inbox_count_decisions(boolean, text, text, bigint)',
         '_inbox_count_many(text, text, text, bigint)',
+        '_inbox_create_instances(sequence_type, text[], bigint[], integer[])',
         '_inbox_decide(sequence_type, sequence_instance, text, text, bigint, boolean)',
         '_inbox_declaration(text)',
         '_inbox_declaration_for(text, text, text)',
@@ -231,9 +232,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_fast_find(text, text[])',
         '_inbox_fast_insert(text, text[])',
         '_inbox_find_in_ring(text, text[], boolean)',
+        '_inbox_find_in_table(sequence_type, text, text[])',
+        '_inbox_find_instances(text, text[])',
         '_inbox_find_message(text, text, boolean)',
         '_inbox_find_packed(text, text[])',
-        '_inbox_find_runs(bigint[], bigint[], integer[])',
+        '_inbox_find_runs(bigint[], text[], text[], integer[])',
         '_inbox_find_sealed(text, text[], integer)',
         '_inbox_first_in_line(sequence_type, bigint)',
         '_inbox_first_of_type(sequence_type, bigint, text)',
@@ -242,9 +245,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_given_position(sequence_type, bigint)',
         '_inbox_guard_commit(boolean)',
         '_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)',
-        '_inbox_hand_out_batch(sequence_type, bigint[], bigint[], integer[])',
+        '_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])',
         '_inbox_hand_out_first(sequence_instance)',
         '_inbox_hand_out_plain(bigint)',
+        '_inbox_hand_out_records(sequence_type, bigint[])',
         '_inbox_has_claims(text, boolean)',
         '_inbox_has_expired(timestamp with time zone)',
         '_inbox_has_line(sequence_type)',
@@ -279,7 +283,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_key_type(boolean, text, text, text)',
         '_inbox_lacks_claims(inbox_claim_run)',
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)',
-        '_inbox_lock_batch(sequence_type, text[], integer[], boolean)',
+        '_inbox_lock_batch(sequence_type, text[], integer[])',
         '_inbox_lock_context(sequence_type, text)',
         '_inbox_lock_declarations()',
         '_inbox_lock_given_instance(bigint)',
@@ -287,8 +291,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_lock_instance(bigint)',
         '_inbox_lock_old_instance(text, text, text, text)',
         '_inbox_lock_plain_claim(text, text)',
-        '_inbox_mark_all_processed(sequence_type, text, text[])',
-        '_inbox_mark_processed(sequence_type, text, text, boolean)',
+        '_inbox_mark_all_processed(sequence_type, text, text[], timestamp with time zone)',
+        '_inbox_mark_processed(sequence_type, text, text, timestamp with time zone, boolean)',
         '_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)',
         '_inbox_may_be_complete(bigint, text)',
         '_inbox_may_use_ring(text, boolean)',
@@ -307,6 +311,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_overdue_reason(sequence_type)',
         '_inbox_packed_claims(text, text)',
         '_inbox_page(bytea, bigint)',
+        '_inbox_pass_lease_forward(sequenced_message)',
         '_inbox_passed_types(bigint, text[])',
         '_inbox_payload(bytea, text)',
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
@@ -340,10 +345,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
         '_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)',
         '_inbox_releasable(sequence_type, sequence_instance, boolean)',
-        '_inbox_release_after_runs(sequence_type, bigint[])',
         '_inbox_release_successors(sequence_type, sequence_instance, bigint)',
         '_inbox_remember_attempts(text, text, boolean, integer)',
-        '_inbox_renew_claims(text, text[])',
+        '_inbox_renew_claims(text, text[], timestamp with time zone)',
         '_inbox_reopen(sequence_type, sequence_instance)',
         '_inbox_replace_setting()',
         '_inbox_requeue(sequence_type, sequence_instance, sequenced_message)',
@@ -371,7 +375,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_suspects()',
         '_inbox_sweep(text[])',
         '_inbox_take(sequence_type, text, text, sequenced_message, bytea)',
+        '_inbox_take_head(sequence_type, text, text, text)',
         '_inbox_try_hand_out(bigint, bigint)',
+        '_inbox_try_lock_batch(sequence_type, text[], integer[])',
         '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_type_of(text)',
         '_inbox_types_in(text[], integer[])',
@@ -492,7 +498,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
-    ('both', 'nothing', '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_claim, _inbox_instance_claim}'),
+    ('both', 'nothing', '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
@@ -509,7 +515,7 @@ WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(
 SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
         inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
-        sequence_former_type, _inbox_line, _inbox_claim, _inbox_instance_claim, _inbox_plain_claim}', NULL),
+        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim, _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', (TABLE packed), NULL),
 
@@ -753,7 +759,10 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     processed_ahead    bigint[] NOT NULL DEFAULT '{}',
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
-CREATE INDEX IF NOT EXISTS sequence_instance_state ON @extschema@.sequence_instance (name, state, retain_until);
+-- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the lookup of a context
+-- from choosing this one, as long as it hides a condition on the state in IS TRUE.
+CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until) WHERE state IS NOT NULL;
+DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
     'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
 COMMENT ON COLUMN @extschema@.sequence_instance.id IS 'the sequence_instance_id of claims and messages';
@@ -771,7 +780,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
 COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
 COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
-COMMENT ON INDEX @extschema@.sequence_instance_state IS
+COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
@@ -840,7 +849,7 @@ CREATE INDEX IF NOT EXISTS sequenced_message_instance
 CREATE INDEX IF NOT EXISTS sequenced_message_due
     ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
-    ON @extschema@.sequenced_message (sequence_instance_id) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+    ON @extschema@.sequenced_message (sequence_instance_id, position) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
     ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
@@ -874,7 +883,8 @@ COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS 'failures b
 COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
 COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS 'the payload is NULL because the message has none, not because it was left out';
 COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS 'if it was invalid when it arrived: its consumer, id, context and position';
-COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS 'inbox_poll() does not return it again before this time';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
+    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead of it';
 COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS 'it was delivered alone, so the expiry of this lease counts as a failure';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS 'finds the messages of a consumer whose type may not be declared';
@@ -963,10 +973,7 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch_size(argument text, given integer) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_limit(argument, given, 10000, 'messages');
-END $$;
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_check_limit(argument, given, 10000, 'messages') $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_delay(argument text, given interval) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -1288,9 +1295,9 @@ BEGIN
                 CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
                 OFFSET 0) AS k     -- so that Postgres computes each hash once
             WHERE r.id >= 0 AND r.state = 'READY'
-              AND position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0
-              AND NOT EXISTS (
-                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash AND b.generation > r.generation);
+              -- NOT EXISTS would become a join that reads the whole table, which is usually empty when this is planned.
+              AND CASE WHEN position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0 THEN
+                  (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash) IS NOT TRUE END;
     END IF;
 END $$;
 
@@ -2439,30 +2446,57 @@ BEGIN
     RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
 END $$;
 
--- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it
--- for a whole retention from now on.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
+-- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
+BEGIN
+    IF claimed IS NOT NULL THEN
+        RETURN claimed;
+    END IF;
+    PERFORM @extschema@._inbox_enter_ring();
+    claimed := ARRAY(
+        SELECT k.id FROM unnest(keys) AS k (id)
+        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+    IF with_packed AND cardinality(claimed) < cardinality(keys) THEN
+        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
+    END IF;
+    RETURN claimed;
+END $$;
+
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it for a
+-- whole retention from now on. Moving a packed claim is slow and leaves a row in inbox_claim_returned, and a busy inbox packs within
+-- minutes. If "stored_since" is given, claims that have used less than a tenth of their retention therefore stay where they are.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
+    kept          text[];
     key           text;
 BEGIN
     IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
         RETURN;
     END IF;
     current_table := @extschema@._inbox_enter_ring() % 3;
-    FOR key IN
+    keys := ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
-            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL
-    LOOP
+            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL);
+    IF keys <> '{}' AND stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
+        kept := @extschema@._inbox_find_in_ring(ring_name, keys, true);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(kept));
+    END IF;
+    FOREACH key IN ARRAY keys LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
     END LOOP;
 END $$;
 
 -- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, with_time boolean) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now       timestamptz := clock_timestamp();
@@ -2472,7 +2506,7 @@ BEGIN
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
     IF NOT FOUND AND ring_name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key], CASE WHEN NOT with_time THEN stored_since END);
         IF with_time THEN
             PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
         END IF;
@@ -2544,7 +2578,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
+        OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0);
 END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.
@@ -2602,24 +2637,15 @@ BEGIN
         @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1)));
 END $$;
 
--- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
+-- Returns the messages that have a committed claim in sequential_inbox_idempotence.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
-DECLARE
-    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
 BEGIN
-    IF claimed IS NOT NULL THEN
-        RETURN claimed;
-    END IF;
-    PERFORM @extschema@._inbox_enter_ring();
-    claimed := ARRAY(
+    RETURN ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
-        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
-          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
-    IF with_packed THEN
-        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
-    END IF;
-    RETURN claimed;
+        WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
 END $$;
 
 -- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR over a query: its
@@ -2649,11 +2675,7 @@ BEGIN
     END LOOP;
     FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        known := ARRAY(
-            SELECT k.id FROM unnest(ids) AS k (id)
-            WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
+        known := @extschema@._inbox_find_in_table(declared, type, ids);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
             known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, with_packed);
         END IF;
@@ -2674,6 +2696,7 @@ DECLARE
     ids  text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
+        CONTINUE WHEN NOT @extschema@._inbox_is_stream_name(name) AND NOT @extschema@._inbox_has_claims(name, true);
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
         PERFORM FROM unnest(ids) AS k (id)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
@@ -2720,15 +2743,17 @@ BEGIN
 END $$;
 
 -- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[]) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
+    key text;
 BEGIN
-    IF declared.name IS NOT NULL THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = ANY (keys);
-    END IF;
-    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys);
+    -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
+    FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+    END LOOP;
+    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
@@ -2749,7 +2774,8 @@ BEGIN
         ORDER BY o.idempotence_id
         LIMIT batch_size) AS c;
     DELETE FROM @extschema@.sequential_inbox_idempotence c
-    WHERE c.message_type = type AND c.idempotence_id = ANY (old) AND coalesce(c.processed_at, c.created_at) < claimed_before;
+    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)] AND c.idempotence_id = ANY (old)
+      AND coalesce(c.processed_at, c.created_at) < claimed_before;
     GET DIAGNOSTICS removed = ROW_COUNT;
 END $$;
 
@@ -3059,7 +3085,9 @@ END $$;
 -- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;
+    SELECT b.instance, array_agg(b.n)
+    FROM (SELECT instances[n] AS instance, n FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL ORDER BY 1, 2) AS b
+    GROUP BY b.instance $$;
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id. Its
 -- payload is a separate argument, because PL/pgSQL copies a row at each call.
 
@@ -3148,6 +3176,25 @@ BEGIN
     RETURN stored;
 END $$;
 
+-- A poll writes its lease only into the first and the last message of a run. A WAITING message has the lease of the next such end.
+CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
+SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
+WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
+COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
+
+-- Keeps the rest of a run leased if this is its last message, which leaves out of turn.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pass_lease_forward(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
+        WHERE m.leased_until IS NULL AND m.id = (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING' AND o.position < message.position
+            ORDER BY o.position DESC LIMIT 1);
+    END IF;
+END $$;
+
 -- Ends the lease of a context, so that the next poll starts again at its first message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_clear_leases(instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -3227,7 +3274,10 @@ DECLARE
     due   timestamptz := since - @extschema@._inbox_backdating();
 BEGIN
     UPDATE @extschema@.sequenced_message m
-    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since
+    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since,
+        leased_until = coalesce(m.leased_until, (
+            SELECT e.leased_until FROM @extschema@._inbox_run_end e
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING' ORDER BY e.position LIMIT 1))
     WHERE m.id = ANY (messages);
     IF NOT FOUND THEN
         RETURN false;
@@ -3241,16 +3291,10 @@ END $$;
 CREATE OR REPLACE VIEW @extschema@._inbox_line AS
 SELECT i.id, i.state, i.next_position, i.processed_ahead,
     (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
-    -- States sort as FAILED, INCOMING, READY, SKIPPED, WAITING.
-    ARRAY(SELECT m.state::text FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state < 'WAITING' AND (m.position < i.next_position AND m.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
-     ORDER BY m.state DESC LIMIT 2) = '{READY}' AS has_one_head,     -- besides WAITING messages, only one READY one counts
     (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
     (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
     (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
      WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position LIMIT 1) AS first_waiting,
     (SELECT m.position FROM @extschema@.sequenced_message m
      WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_waiting,
     (SELECT m.position FROM @extschema@.sequenced_message m
@@ -3276,7 +3320,7 @@ BEGIN
     END IF;
 
     PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = message.id AND m.state = message.state AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    WHERE m.id = message.id AND (m.state = message.state) IS TRUE AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
     FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
     IF FOUND THEN
         RETURN true;
@@ -3414,9 +3458,9 @@ DECLARE
 BEGIN
     FOR waiting IN
         SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
-        FROM @extschema@.sequenced_message m
+        FROM (     -- with OFFSET, the join cannot choose the index of all messages by type
+            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
         JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
         GROUP BY t.message_type
     LOOP
         CONTINUE WHEN NOT is_recording AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
@@ -3767,7 +3811,7 @@ BEGIN
         PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
         IF current_setting('transaction_isolation') = 'read committed' THEN
             UPDATE @extschema@.sequence_instance i SET state = i.state
-            WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN'
+            WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE
             RETURNING i.* INTO instance;
         ELSE
             -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
@@ -3776,7 +3820,7 @@ BEGIN
         BEGIN
             is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
             EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
-                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN');
+                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE);
             RAISE SQLSTATE 'IB001';
         EXCEPTION
             WHEN SQLSTATE 'IB001' THEN NULL;
@@ -3795,11 +3839,17 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
+    first   record;
     waiting record;
 BEGIN
+    SELECT m.id, m.state INTO first
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1;
+    IF first.state = 'WAITING' THEN     -- it sorts last, so all messages wait
+        RETURN ARRAY[first.id];
+    END IF;
     SELECT m.id, m.position INTO waiting
     FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY m.position LIMIT 1;
-    IF NOT FOUND OR (@extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')) AND @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
+    IF NOT FOUND OR @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
         RETURN '{}';
     END IF;
     RETURN ARRAY[waiting.id];
@@ -3860,23 +3910,25 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT c.ns[r.rank], CASE line.last + r.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END, line.last + r.rank
-        FROM @extschema@._inbox_by_instance(instances, ns) AS c
-        CROSS JOIN LATERAL (
-            SELECT CASE
-                WHEN front.messages = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
-                WHEN front.messages < 20 AND front.holds_back AND NOT front.has_incoming
-                THEN (SELECT CASE l.state WHEN 'OPEN' THEN greatest(l.last_waiting, front.last) END FROM @extschema@._inbox_line l WHERE l.id = c.instance)
-            END AS last
-            FROM (
-                SELECT count(*) AS messages, max(m.position) AS last, bool_or(m.state = 'INCOMING') AS has_incoming,
-                    bool_or(m.position > 0 AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)) AS holds_back
+        SELECT p.n, CASE p.place WHEN 1 THEN 'READY' ELSE 'WAITING' END, p.place
+        FROM (
+            SELECT unnest(c.ns) AS n, line.last + generate_subscripts(c.ns, 1) AS place
+            FROM @extschema@._inbox_by_instance(instances, ns) AS c
+            CROSS JOIN LATERAL (
+                SELECT CASE
+                    WHEN count(*) = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
+                    WHEN count(*) < 20 AND bool_and(m.state <> 'INCOMING') AND bool_or(m.holds_back)
+                    THEN greatest(max(m.position), (
+                        -- WAITING sorts last. Each further index condition would be tested for a whole page of entries.
+                        SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
+                        WHERE o.sequence_instance_id = c.instance AND (o.position > 0) IS TRUE ORDER BY o.state DESC, o.position DESC LIMIT 1))
+                END AS last
                 FROM (
-                    SELECT o.state, o.position, o.next_attempt_at FROM @extschema@.sequenced_message o
-                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m) AS front     -- also FAILED and INCOMING
-            OFFSET 0) AS line
-        CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
-        WHERE line.last IS NOT NULL;
+                    SELECT o.state, o.position, o.position > 0 AND (declared.on_failure = 'block' OR o.next_attempt_at IS NOT NULL) AS holds_back
+                    FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m     -- also FAILED and INCOMING
+                OFFSET 0) AS line
+            WHERE line.last IS NOT NULL) AS p;
 END $$;
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
@@ -3999,7 +4051,7 @@ BEGIN
     stored := known.id;
     instance := known.sequence_instance_id;
     IF declared.ordering = 'arrival' THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN';
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;
@@ -4336,7 +4388,7 @@ DECLARE
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
-        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, with_time),
+        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, message.created_at, with_time),
             @extschema@._inbox_release_successors(declared, instance, message.position),
             @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
@@ -4430,38 +4482,66 @@ END $$;
 -- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup is a scalar
 -- subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
 
--- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the messages "ns"
--- need. Returns the instance of each message, or NULL. Unless the caller "will_process" messages, it does not wait for a running handler.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[], will_process boolean) RETURNS bigint[]
+-- Returns the instance of each context, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context) FROM unnest(contexts) AS c (context));
+END $$;
+
+-- Creates the missing "instances" of the messages "ns", sorted by context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    needs_all boolean := NOT will_process OR @extschema@._inbox_always_has_instance(declared);
-    expiry    timestamptz := @extschema@._inbox_instance_expiry(declared);
-    first     bigint := @extschema@._inbox_first_position(declared);
-    missing   text[];
-    locked    record;
+    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first   bigint := @extschema@._inbox_first_position(declared);
+    missing text[] := ARRAY(SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
 BEGIN
-    IF needs_all THEN
-        missing := ARRAY(
-            SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n
-            WHERE (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]) IS NULL
-            ORDER BY 1);
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
+    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    ON CONFLICT DO NOTHING;
+END $$;
+
+-- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the new messages "ns"
+-- need. Returns the instance of each message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    needs_all boolean := @extschema@._inbox_always_has_instance(declared);
+    instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
+BEGIN
+    IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
+    ELSIF array_remove(instances, NULL) = '{}' THEN
+        RETURN instances;
     END IF;
-    IF missing <> '{}' THEN
-        INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
-        SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
-        ON CONFLICT DO NOTHING;
+    RETURN ARRAY(
+        WITH locked AS MATERIALIZED (
+            SELECT c.members, (
+                SELECT i.id FROM @extschema@.sequence_instance i
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE) AS instance
+            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
+        SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
+END $$;
+
+-- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    instances bigint[] := @extschema@._inbox_find_instances(declared.name, contexts);
+    locked    bigint[];
+    busy      bigint;
+BEGIN
+    IF array_position(instances, NULL) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
+        instances := @extschema@._inbox_find_instances(declared.name, contexts);
     END IF;
-    SELECT array_agg(CASE
-        WHEN will_process THEN (
-            SELECT i.id FROM @extschema@.sequence_instance i
-            WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE)
-        ELSE (
-            SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = c.context FOR NO KEY UPDATE SKIP LOCKED)
-        END) AS instances, array_agg(c.n) AS ns
-    INTO locked
-    FROM (SELECT u.* FROM unnest(contexts) WITH ORDINALITY AS u (context, n) ORDER BY u.context COLLATE "C") AS c;
-    RETURN ARRAY(SELECT u.instance FROM unnest(locked.instances, locked.ns) AS u (instance, n) ORDER BY u.n);
+    locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
+    FOREACH busy IN ARRAY ARRAY(SELECT unnest(instances) EXCEPT SELECT unnest(locked)) LOOP
+        instances := array_replace(instances, busy, NULL);
+    END LOOP;
+    RETURN instances;
 END $$;
 
 -- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each message that
@@ -4505,79 +4585,83 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Returns the messages that form a run: the first in line of a stream's context, and the waiting ones at the next positions.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(instances bigint[], records bigint[], ns integer[]) RETURNS integer[]
+-- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next positions. Returns those
+-- messages and their records, the "successors" that they release with their instances, and the instances that they leave "complete".
+-- It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort before WAITING, so any such message breaks the match.
+-- Positions are consecutive if each one is the same "shift" away from its rank.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
+    instances bigint[], types text[], keys text[], INOUT ns integer[],
+    OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN ARRAY(
-        SELECT unnest(r.ns)
-        FROM (
-            SELECT b.instance, array_agg(b.n) AS ns, min(m.position) AS first
-            FROM (SELECT n, instances[n] AS instance, row_number() OVER (PARTITION BY instances[n] ORDER BY n) AS rank FROM unnest(ns) AS n) AS b
-            LEFT JOIN LATERAL (
-                SELECT o.sequence_instance_id, o.state, o.position FROM @extschema@.sequenced_message o WHERE o.id = records[b.n] LIMIT 1) AS m ON true
-            GROUP BY b.instance
-            HAVING min(m.position - b.rank) = max(m.position - b.rank) AND bool_and((
-                m.sequence_instance_id = b.instance AND m.position > 0
-                AND m.state = CASE b.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END) IS TRUE)) AS r
-        WHERE (
-            SELECT l.state = 'OPEN' AND l.processed_ahead = '{}' AND coalesce(l.next_position, r.first) = r.first AND l.has_one_head
-                AND coalesce(l.first_waiting > r.first, true)
-            FROM @extschema@._inbox_line l WHERE l.id = r.instance));
+    WITH run AS (
+        SELECT c.instance, c.ns, line.ids[:c.length] AS ids, i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
+            CASE WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position THEN line.ids[c.length + 1] END AS successor
+        FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
+        CROSS JOIN LATERAL (
+            SELECT o.next_position FROM @extschema@.sequence_instance o WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
+        CROSS JOIN LATERAL (
+            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, bool_and((
+                m.state = CASE m.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END
+                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
+                min(m.position - m.rank) AS least_shift, max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
+            FROM (
+                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id, row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
+                FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = c.instance AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
+                ORDER BY o.state, o.position LIMIT c.length + 1) AS m) AS line
+        WHERE line.matches AND line.least_shift = line.greatest_shift AND line.places[c.length] > 0
+          AND line.places[1] = coalesce(i.next_position, line.places[1]))
+    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o), array_agg(r.successor),
+        array_agg(r.instance) FILTER (WHERE r.successor IS NOT NULL), array_agg(r.instance) FILTER (WHERE r.is_complete)
+    INTO ns, records, successors, released, complete
+    FROM run r;
 END $$;
 
--- Marks the next message as READY in each instance that a run was taken from. "passed" is as in _inbox_update_instances().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_after_runs(declared @extschema@.sequence_type, passed bigint[]) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    positioned boolean := @extschema@._inbox_has_positions(declared);
-    next       record;
-BEGIN
-    SELECT array_agg(r.instance) FILTER (WHERE w.is_next) AS instances, array_agg(w.id) FILTER (WHERE w.is_next) AS messages,
-        array_agg(r.instance) FILTER (WHERE w.id IS NULL AND NOT positioned) AS complete
-    INTO next
-    FROM (SELECT p.instance, count(*) AS length FROM unnest(passed) AS p (instance) GROUP BY p.instance) AS r
-    LEFT JOIN LATERAL (
-        SELECT m.id, NOT positioned OR m.position = (SELECT i.next_position + r.length FROM @extschema@.sequence_instance i WHERE i.id = r.instance) AS is_next
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = r.instance AND m.state = 'WAITING'
-        ORDER BY m.position LIMIT 1) AS w ON true;
-    PERFORM @extschema@._inbox_mark_ready(next.instances, next.messages), @extschema@._inbox_update_instances(declared, passed, passed, next.complete);
-END $$;
-
--- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], records bigint[], ns integer[]) RETURNS integer[]
+-- Deletes the records of messages that count as processed when this transaction commits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     kind  text := CASE WHEN declared.name IS NULL THEN 'consumer' ELSE 'sequence' END;
-    ids   bigint[];
     taken record;
+BEGIN
+    FOR taken IN
+        WITH deleted AS (
+            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records) RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
+        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since, count(*) FILTER (WHERE d.attempts > 0) AS retries
+        FROM deleted d GROUP BY d.message_type
+    LOOP
+        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since),
+            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+    END LOOP;
+END $$;
+
+-- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    records bigint[];
+    runs    record;
+    passed  bigint[];
 BEGIN
     IF declared.name IS NULL THEN
         -- The record of a failed message must not be locked before its claim, and one that this waited for may have failed.
-        ns := ARRAY(
-            SELECT n FROM unnest(ns) AS n
-            WHERE (
-                SELECT true FROM @extschema@.sequenced_message m
-                WHERE m.id = records[n] AND (m.state = 'READY' AND m.sequence_instance_id IS NULL) IS TRUE FOR UPDATE SKIP LOCKED));
-    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
-        ns := @extschema@._inbox_find_runs(instances, records, ns);
-    ELSE
+        SELECT coalesce(array_agg(n), '{}'), array_agg(m.id) INTO ns, records
+        FROM unnest(ns) AS n
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n] AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
+            FOR UPDATE SKIP LOCKED) AS m;
+        PERFORM @extschema@._inbox_hand_out_records(declared, records);
+        RETURN ns;
+    ELSIF NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         RETURN '{}';
     END IF;
-    ids := ARRAY(SELECT records[n] FROM unnest(ns) AS n);
-    FOR taken IN
-        WITH deleted AS (DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (ids) RETURNING m.message_type, m.idempotence_id, m.attempts)
-        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, count(*) FILTER (WHERE d.attempts > 0) AS retries
-        FROM deleted d GROUP BY d.message_type
-    LOOP
-        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys),
-            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
-    END LOOP;
-    IF FOUND AND declared.name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_release_after_runs(declared, ARRAY(SELECT instances[n] FROM unnest(ns) AS n));
-    END IF;
-    RETURN ns;
+    runs := @extschema@._inbox_find_runs(instances, types, keys, ns);
+    passed := ARRAY(SELECT instances[n] FROM unnest(runs.ns) AS n);
+    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records), @extschema@._inbox_mark_ready(runs.released, runs.successors),
+        @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
+    RETURN runs.ns;
 END $$;
 
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.
@@ -5026,7 +5110,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND m.next_attempt_at <= now
+    WHERE m.id = message_id AND (m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
@@ -5260,14 +5344,15 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     guard refcursor := 'inbox_commit_guard';
 BEGIN
-    IF @extschema@._inbox_is_guarded() THEN
-        CLOSE guard;
-    ELSIF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
-        RAISE invalid_transaction_termination USING
-            MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
-            DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
-            HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Do not commit or roll back in the handler.';
-    END IF;
+    CLOSE guard;
+EXCEPTION
+    WHEN invalid_cursor_name THEN     -- nothing was taken
+        IF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
+            RAISE invalid_transaction_termination USING
+                MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+                DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+                HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Do not commit or roll back in the handler.';
+        END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_done IS 'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 -- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its key, look for
@@ -5284,8 +5369,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_tex
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
-    encoded bytea := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
+    encoded bytea;
 BEGIN
+    IF payload_text IS NULL THEN
+        RETURN bytes;
+    END IF;
+    encoded := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
     IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
         PERFORM @extschema@._inbox_raise_invalid(
             'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
@@ -5576,6 +5665,24 @@ BEGIN
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
 END $$;
 
+-- Takes a message as a poll usually returns it: the head of a context with nothing FAILED or INCOMING, which sort before READY. Returns
+-- false in all other cases. _inbox_take() would have the same result, with twice the statements.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(declared @extschema@.sequence_type, context text, type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    first    record;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
+    RETURNING i.* INTO instance;
+    SELECT m.id, m.state = 'READY' AND m.message_type = type AND m.idempotence_id = key AS is_head INTO first
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id ORDER BY m.state, m.position, m.created_at LIMIT 1;
+    RETURN CASE WHEN first.is_head THEN (@extschema@._inbox_hand_out(declared, instance, first.id, false)).id END IS NOT NULL;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -5606,11 +5713,15 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    key_type text := @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type);
 BEGIN
+    IF context IS NOT NULL AND @extschema@._inbox_is_stored(key_type, id) AND @extschema@._inbox_take_head(declared, context, key_type, id) THEN
+        RETURN @extschema@._inbox_guard_commit(true);
+    END IF;
     RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
         declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes));
 END $$;
@@ -5794,7 +5905,7 @@ BEGIN
     ELSE
         -- inbox_fail() cannot see whether the owner of a plain claim has succeeded. The message is unprocessed if inbox_put() has stored
         -- it and it is still there, or if this transaction can claim it.
-        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND m.state = 'READY' FOR UPDATE;
+        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND (m.state = 'READY') IS TRUE FOR UPDATE;
         IF NOT FOUND AND NOT @extschema@.inbox_claim(consumer, id) THEN
             RETURN;
         END IF;
@@ -5873,16 +5984,26 @@ END $$;
 -- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
-    OUT records bigint[], OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
     takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    records          bigint[];
     unstored         integer[];
     claimed          boolean[];
     i                integer;
 BEGIN
+    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
+    IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
+        SELECT FROM unnest(all_ns) AS n
+        WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
+            SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
+    THEN
+        stored := all_ns;
+        RETURN;
+    END IF;
     records := ARRAY(
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
@@ -5892,9 +6013,6 @@ BEGIN
         FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
             records[i] := NULL;
         END LOOP;
-    ELSIF unstored = '{}' THEN
-        stored := all_ns;
-        RETURN;
     END IF;
     -- The insert finds a packed claim, too, but by then a duplicate could have created an instance.
     claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored, declared.name IS NOT NULL AND (intent = 'put' OR @extschema@._inbox_always_has_instance(declared)));
@@ -5925,9 +6043,11 @@ DECLARE
     i        integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
-    IF declared.name IS NOT NULL THEN
-        instances := @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown, intent <> 'put');
-    END IF;
+    instances := CASE
+        WHEN declared.name IS NULL THEN NULL
+        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
+        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
+    END;
     IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
@@ -5953,7 +6073,7 @@ BEGIN
         END LOOP;
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
-        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, kinds.records, kinds.stored) LOOP
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
             results[i] := true;
         END LOOP;
     END IF;
@@ -6112,28 +6232,32 @@ BEGIN
 END $$;
 
 -- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has locked, and so never
--- finds a message whose handler is running. It also skips the messages "except_for", with their contexts.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[])
-RETURNS bigint[]
+-- finds a message whose handler is running. It also skips the messages "except_for", with their contexts. "expired" are the heads that had a lease.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
+    OUT heads bigint[], OUT expired bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
     now            timestamptz;
     types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
     seen_messages  bigint[] := except_for;
-    seen_instances bigint[] := CASE except_for WHEN '{}' THEN '{}' ELSE
-        array_remove(ARRAY(SELECT DISTINCT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)), NULL) END;
-    heads          bigint[] := '{}';
+    seen_instances bigint[] := '{}';
     wanted         integer := at_most;
     due            record;
     locked         bigint[];
     instance       bigint;
     candidates     bigint[];
 BEGIN
+    heads := '{}';
+    IF except_for <> '{}' THEN
+        seen_instances := array_remove(ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)), NULL);
+    END IF;
     WHILE wanted > 0 LOOP
         due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
         EXIT WHEN due.messages IS NULL;
         locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances) FOR NO KEY UPDATE SKIP LOCKED);
-        FOR instance IN SELECT unnest(due.undecided) INTERSECT SELECT unnest(locked) LOOP
+        FOREACH instance IN ARRAY locked LOOP
+            CONTINUE WHEN array_position(due.undecided, instance) IS NULL;
             PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
         candidates := ARRAY(
@@ -6141,17 +6265,17 @@ BEGIN
             FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
             WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
         now := clock_timestamp();
-        heads := heads || ARRAY(
-            SELECT m.id FROM @extschema@.sequenced_message m
+        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL) INTO heads, expired
+        FROM (
+            SELECT m.id, m.leased_until FROM @extschema@.sequenced_message m
             WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
             ORDER BY array_position(candidates, m.id)
-            FOR UPDATE SKIP LOCKED);
+            FOR UPDATE SKIP LOCKED) AS h;
         EXIT WHEN cardinality(due.messages) < wanted;
         wanted := at_most - cardinality(heads);
         seen_messages := seen_messages || due.messages;
         seen_instances := seen_instances || array_remove(due.instances, NULL);
     END LOOP;
-    RETURN heads;
 END $$;
 
 -- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
@@ -6161,12 +6285,15 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
     OUT heads bigint[], OUT suspect bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
+    locked  record;
     expired @extschema@.sequenced_message;
 BEGIN
     LOOP
-        heads := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
+        locked := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
+        heads := locked.heads;
+        EXIT WHEN locked.expired IS NULL;
         FOR expired IN
-            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (heads) AND m.leased_until IS NOT NULL ORDER BY array_position(heads, m.id)
+            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired) ORDER BY array_position(locked.expired, m.id)
         LOOP
             IF expired.leased_alone THEN
                 PERFORM @extschema@._inbox_fail_claimed(
@@ -6179,68 +6306,79 @@ BEGIN
                 suspect := coalesce(suspect, expired.id);
             END IF;
         END LOOP;
-        EXIT WHEN NOT FOUND OR heads <> '{}';     -- an empty result must mean that nothing is due
+        EXIT WHEN heads <> '{}';     -- an empty result must mean that nothing is due
     END LOOP;
 END $$;
 
--- Returns each head, followed by up to this many messages that can run after it: the other READY ones of its context, or else the waiting
--- ones at the next positions.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(heads bigint[], at_most integer) RETURNS bigint[]
+-- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting ones at the next
+-- positions. Returns the READY messages in order, how many waiting "followers" each has, and the "last_followers".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(
+    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[], OUT total integer)
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
-    RETURN ARRAY(
-        SELECT unnest(h.id || coalesce(
-            (SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END FROM (
-                SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
-                ORDER BY o.position, o.created_at LIMIT at_most) AS r),
-            ARRAY(
-                SELECT w.id FROM (
-                    SELECT o.id, o.position - row_number() OVER (ORDER BY o.position) AS after FROM @extschema@.sequenced_message o
-                    WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
-                    ORDER BY o.position LIMIT at_most) AS w
-                WHERE w.after = m.position AND m.is_in_turn)))
-        FROM unnest(heads) AS h (id)
-        CROSS JOIN LATERAL (
-            SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-                SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l WHERE l.id = o.sequence_instance_id) AS is_in_turn
-            FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m);
+    IF at_most = 0 THEN
+        ready := heads;
+        total := cardinality(heads);
+        followers := array_fill(0, ARRAY[total]);
+        RETURN;
+    END IF;
+    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]), sum(1 + cardinality(waiting.ids))
+    INTO ready, followers, last_followers, total
+    FROM unnest(heads) AS h (id)
+    CROSS JOIN LATERAL (
+        SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
+            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l WHERE l.id = o.sequence_instance_id) AS is_in_turn
+        FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m
+    CROSS JOIN LATERAL (
+        SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END AS ids FROM (
+            SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
+            ORDER BY o.position, o.created_at LIMIT at_most) AS r) AS others
+    CROSS JOIN LATERAL (
+        SELECT ARRAY(
+            SELECT w.id FROM (
+                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
+                ORDER BY o.position LIMIT at_most) AS w
+            WHERE w.after = m.position AND m.is_in_turn AND others.ids IS NULL) AS ids
+        OFFSET 0) AS waiting
+    CROSS JOIN unnest(h.id || others.ids) AS r (id);
 END $$;
 
--- Leases up to this many messages, and returns them in order. The first round takes few contexts with long runs: that is cheaper for each
--- message, and leaves the other contexts to other pollers. The second one fills up with as many contexts as it takes.
+-- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few contexts with long runs: that
+-- is cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many contexts as it takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer, lease interval,
-    max_attempts integer, backoff interval)
-RETURNS bigint[]
+    max_attempts integer, backoff interval, OUT ready bigint[], OUT followers integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
-    leased  bigint[] := '{}';
+    room    integer := at_most;
     due     record;
-    length  integer;
-    chosen  bigint[];
+    runs    record;
     until   timestamptz;
 BEGIN
+    ready := '{}';
     FOR round IN 1 .. 2 LOOP
-        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, leased, max_attempts, backoff);
-        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND leased <> '{}';
-        length := least((at_most - cardinality(leased)) / cardinality(due.heads), longest);
-        chosen := CASE
-            WHEN due.suspect IS NOT NULL THEN ARRAY[due.suspect]
-            WHEN length > 1 THEN @extschema@._inbox_with_successors(due.heads, length - 1)
-            ELSE due.heads
-        END;
+        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, ready, max_attempts, backoff);
+        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND ready <> '{}';
+        IF due.suspect IS NULL THEN
+            runs := @extschema@._inbox_with_successors(due.heads, least(room / cardinality(due.heads), longest) - 1);
+        ELSE
+            runs := @extschema@._inbox_with_successors(ARRAY[due.suspect], 0);
+        END IF;
         until := clock_timestamp() + lease;
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL WHERE m.id = ANY (chosen);
-        leased := leased || chosen;
-        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR cardinality(leased) = at_most;
-        wanted := at_most - cardinality(leased);
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL
+        WHERE m.id = ANY (runs.ready || runs.last_followers);     -- see _inbox_run_end
+        ready := ready || runs.ready;
+        followers := followers || runs.followers;
+        room := room - runs.total;
+        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR room = 0;
+        wanted := room;
     END LOOP;
-    RETURN leased;
 END $$;
 
 -- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
@@ -6265,20 +6403,27 @@ DECLARE
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
-    chosen     bigint[];
+    leased     record;
 BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
         @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
         @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    chosen := @extschema@._inbox_lease(declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    leased := @extschema@._inbox_lease(declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
     RETURN QUERY
-        SELECT m.idempotence_id,
-            coalesce((SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), m.invalid ->> 'context'),
+        SELECT m.idempotence_id, coalesce(run.context, m.invalid ->> 'context'),
             m.payload, coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
             coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
             m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
-        FROM @extschema@.sequenced_message m WHERE m.id = ANY (chosen)
-        ORDER BY array_position(chosen, m.id);
+        FROM unnest(leased.ready, leased.followers) WITH ORDINALITY AS r (id, followers, n)
+        CROSS JOIN LATERAL (
+            SELECT o.sequence_instance_id AS instance, (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
+            FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS run
+        CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id
+            UNION ALL (
+                SELECT o.* FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
+                ORDER BY o.position LIMIT r.followers)) AS m
+        ORDER BY r.n, m.position;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
@@ -6305,7 +6450,7 @@ BEGIN
     ELSIF message.sequence_instance_id IS NOT NULL THEN
         is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS NOT DISTINCT FROM 'requeued';
     ELSE
-        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND m.state = 'FAILED';
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
         is_retried := FOUND;
     END IF;
     IF is_retried THEN
@@ -6355,7 +6500,8 @@ BEGIN
     -- A message that stays rejected does not finish its position.
     message.rejected := message.rejected AND (
         message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
-    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, true);
+    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, message.created_at, true),
+        @extschema@._inbox_pass_lease_forward(message);
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
@@ -7325,7 +7471,13 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
         WHEN 'WAITING' THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
     END AS waits_for,
     octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
-    coalesce(m.label, m.message_type) AS type, CASE WHEN m.leased_until > now() THEN m.leased_until END AS leased_until,
+    coalesce(m.label, m.message_type) AS type,
+    CASE
+        WHEN m.leased_until > now() THEN m.leased_until
+        WHEN m.state = 'WAITING' THEN (
+            SELECT CASE WHEN e.leased_until > now() THEN e.leased_until END FROM @extschema@._inbox_run_end e
+            WHERE e.instance = i.id AND e.position >= m.position ORDER BY e.position LIMIT 1)
+    END AS leased_until,
     m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
     CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts
 FROM @extschema@.sequenced_message m
@@ -8055,7 +8207,7 @@ DECLARE
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_insert_claims, _inbox_insert_plain_claims, _inbox_lock_batch}';
+    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_plain_claims}';
     listed   record;
 BEGIN
     FOR listed IN

@@ -21,7 +21,7 @@ BEGIN
     ELSE
         -- inbox_fail() cannot see whether the owner of a plain claim has succeeded. The message is unprocessed if inbox_put() has stored
         -- it and it is still there, or if this transaction can claim it.
-        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND m.state = 'READY' FOR UPDATE;
+        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND (m.state = 'READY') IS TRUE FOR UPDATE;
         IF NOT FOUND AND NOT @extschema@.inbox_claim(consumer, id) THEN
             RETURN;
         END IF;

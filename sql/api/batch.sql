@@ -59,16 +59,26 @@ END $$;
 -- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
-    OUT records bigint[], OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
     takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    records          bigint[];
     unstored         integer[];
     claimed          boolean[];
     i                integer;
 BEGIN
+    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
+    IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
+        SELECT FROM unnest(all_ns) AS n
+        WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
+            SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
+    THEN
+        stored := all_ns;
+        RETURN;
+    END IF;
     records := ARRAY(
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
@@ -78,9 +88,6 @@ BEGIN
         FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
             records[i] := NULL;
         END LOOP;
-    ELSIF unstored = '{}' THEN
-        stored := all_ns;
-        RETURN;
     END IF;
     -- The insert finds a packed claim, too, but by then a duplicate could have created an instance.
     claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored, declared.name IS NOT NULL AND (intent = 'put' OR @extschema@._inbox_always_has_instance(declared)));
@@ -111,9 +118,11 @@ DECLARE
     i        integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
-    IF declared.name IS NOT NULL THEN
-        instances := @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown, intent <> 'put');
-    END IF;
+    instances := CASE
+        WHEN declared.name IS NULL THEN NULL
+        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
+        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
+    END;
     IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
@@ -139,7 +148,7 @@ BEGIN
         END LOOP;
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
-        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, kinds.records, kinds.stored) LOOP
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
             results[i] := true;
         END LOOP;
     END IF;

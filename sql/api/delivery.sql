@@ -12,8 +12,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_tex
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
-    encoded bytea := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
+    encoded bytea;
 BEGIN
+    IF payload_text IS NULL THEN
+        RETURN bytes;
+    END IF;
+    encoded := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
     IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
         PERFORM @extschema@._inbox_raise_invalid(
             'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',

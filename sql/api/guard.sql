@@ -35,13 +35,14 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     guard refcursor := 'inbox_commit_guard';
 BEGIN
-    IF @extschema@._inbox_is_guarded() THEN
-        CLOSE guard;
-    ELSIF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
-        RAISE invalid_transaction_termination USING
-            MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
-            DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
-            HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Do not commit or roll back in the handler.';
-    END IF;
+    CLOSE guard;
+EXCEPTION
+    WHEN invalid_cursor_name THEN     -- nothing was taken
+        IF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
+            RAISE invalid_transaction_termination USING
+                MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+                DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+                HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Do not commit or roll back in the handler.';
+        END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_done IS 'says that the handler has succeeded, so that the transaction of inbox_take() can commit';

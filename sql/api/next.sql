@@ -22,7 +22,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND m.next_attempt_at <= now
+    WHERE m.id = message_id AND (m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;

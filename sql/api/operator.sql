@@ -21,7 +21,7 @@ BEGIN
     ELSIF message.sequence_instance_id IS NOT NULL THEN
         is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS NOT DISTINCT FROM 'requeued';
     ELSE
-        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND m.state = 'FAILED';
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
         is_retried := FOUND;
     END IF;
     IF is_retried THEN
@@ -71,7 +71,8 @@ BEGIN
     -- A message that stays rejected does not finish its position.
     message.rejected := message.rejected AND (
         message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
-    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, true);
+    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, message.created_at, true),
+        @extschema@._inbox_pass_lease_forward(message);
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false

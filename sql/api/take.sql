@@ -8,6 +8,24 @@ BEGIN
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
 END $$;
 
+-- Takes a message as a poll usually returns it: the head of a context with nothing FAILED or INCOMING, which sort before READY. Returns
+-- false in all other cases. _inbox_take() would have the same result, with twice the statements.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(declared @extschema@.sequence_type, context text, type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    first    record;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
+    RETURNING i.* INTO instance;
+    SELECT m.id, m.state = 'READY' AND m.message_type = type AND m.idempotence_id = key AS is_head INTO first
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id ORDER BY m.state, m.position, m.created_at LIMIT 1;
+    RETURN CASE WHEN first.is_head THEN (@extschema@._inbox_hand_out(declared, instance, first.id, false)).id END IS NOT NULL;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -38,11 +56,15 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    key_type text := @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type);
 BEGIN
+    IF context IS NOT NULL AND @extschema@._inbox_is_stored(key_type, id) AND @extschema@._inbox_take_head(declared, context, key_type, id) THEN
+        RETURN @extschema@._inbox_guard_commit(true);
+    END IF;
     RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
         declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes));
 END $$;

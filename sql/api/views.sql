@@ -42,7 +42,13 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
         WHEN 'WAITING' THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
     END AS waits_for,
     octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
-    coalesce(m.label, m.message_type) AS type, CASE WHEN m.leased_until > now() THEN m.leased_until END AS leased_until,
+    coalesce(m.label, m.message_type) AS type,
+    CASE
+        WHEN m.leased_until > now() THEN m.leased_until
+        WHEN m.state = 'WAITING' THEN (
+            SELECT CASE WHEN e.leased_until > now() THEN e.leased_until END FROM @extschema@._inbox_run_end e
+            WHERE e.instance = i.id AND e.position >= m.position ORDER BY e.position LIMIT 1)
+    END AS leased_until,
     m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
     CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts
 FROM @extschema@.sequenced_message m

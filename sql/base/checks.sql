@@ -78,10 +78,7 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch_size(argument text, given integer) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_limit(argument, given, 10000, 'messages');
-END $$;
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_check_limit(argument, given, 10000, 'messages') $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_delay(argument text, given interval) RETURNS void
 LANGUAGE plpgsql AS $$

@@ -137,7 +137,10 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     processed_ahead    bigint[] NOT NULL DEFAULT '{}',
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
-CREATE INDEX IF NOT EXISTS sequence_instance_state ON @extschema@.sequence_instance (name, state, retain_until);
+-- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the lookup of a context
+-- from choosing this one, as long as it hides a condition on the state in IS TRUE.
+CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until) WHERE state IS NOT NULL;
+DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
     'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
 COMMENT ON COLUMN @extschema@.sequence_instance.id IS 'the sequence_instance_id of claims and messages';
@@ -155,7 +158,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
 COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
 COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
-COMMENT ON INDEX @extschema@.sequence_instance_state IS
+COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
@@ -224,7 +227,7 @@ CREATE INDEX IF NOT EXISTS sequenced_message_instance
 CREATE INDEX IF NOT EXISTS sequenced_message_due
     ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
-    ON @extschema@.sequenced_message (sequence_instance_id) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+    ON @extschema@.sequenced_message (sequence_instance_id, position) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
     ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
@@ -258,7 +261,8 @@ COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS 'failures b
 COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
 COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS 'the payload is NULL because the message has none, not because it was left out';
 COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS 'if it was invalid when it arrived: its consumer, id, context and position';
-COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS 'inbox_poll() does not return it again before this time';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
+    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead of it';
 COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS 'it was delivered alone, so the expiry of this lease counts as a failure';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS 'finds the messages of a consumer whose type may not be declared';

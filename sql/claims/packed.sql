@@ -72,9 +72,9 @@ BEGIN
                 CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
                 OFFSET 0) AS k     -- so that Postgres computes each hash once
             WHERE r.id >= 0 AND r.state = 'READY'
-              AND position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0
-              AND NOT EXISTS (
-                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash AND b.generation > r.generation);
+              -- NOT EXISTS would become a join that reads the whole table, which is usually empty when this is planned.
+              AND CASE WHEN position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0 THEN
+                  (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash) IS NOT TRUE END;
     END IF;
 END $$;
 

@@ -169,30 +169,57 @@ BEGIN
     RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
 END $$;
 
--- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it
--- for a whole retention from now on.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
+-- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
+BEGIN
+    IF claimed IS NOT NULL THEN
+        RETURN claimed;
+    END IF;
+    PERFORM @extschema@._inbox_enter_ring();
+    claimed := ARRAY(
+        SELECT k.id FROM unnest(keys) AS k (id)
+        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+    IF with_packed AND cardinality(claimed) < cardinality(keys) THEN
+        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
+    END IF;
+    RETURN claimed;
+END $$;
+
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it for a
+-- whole retention from now on. Moving a packed claim is slow and leaves a row in inbox_claim_returned, and a busy inbox packs within
+-- minutes. If "stored_since" is given, claims that have used less than a tenth of their retention therefore stay where they are.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
+    kept          text[];
     key           text;
 BEGIN
     IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
         RETURN;
     END IF;
     current_table := @extschema@._inbox_enter_ring() % 3;
-    FOR key IN
+    keys := ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
-            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL
-    LOOP
+            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL);
+    IF keys <> '{}' AND stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
+        kept := @extschema@._inbox_find_in_ring(ring_name, keys, true);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(kept));
+    END IF;
+    FOREACH key IN ARRAY keys LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
     END LOOP;
 END $$;
 
 -- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, with_time boolean) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now       timestamptz := clock_timestamp();
@@ -202,7 +229,7 @@ BEGIN
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
     IF NOT FOUND AND ring_name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key], CASE WHEN NOT with_time THEN stored_since END);
         IF with_time THEN
             PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
         END IF;
@@ -274,7 +301,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
+        OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0);
 END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.

@@ -9,24 +9,15 @@ BEGIN
         @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1)));
 END $$;
 
--- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
+-- Returns the messages that have a committed claim in sequential_inbox_idempotence.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
-DECLARE
-    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
 BEGIN
-    IF claimed IS NOT NULL THEN
-        RETURN claimed;
-    END IF;
-    PERFORM @extschema@._inbox_enter_ring();
-    claimed := ARRAY(
+    RETURN ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
-        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
-          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
-    IF with_packed THEN
-        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
-    END IF;
-    RETURN claimed;
+        WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
 END $$;
 
 -- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR over a query: its
@@ -56,11 +47,7 @@ BEGIN
     END LOOP;
     FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        known := ARRAY(
-            SELECT k.id FROM unnest(ids) AS k (id)
-            WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
-                SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
+        known := @extschema@._inbox_find_in_table(declared, type, ids);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
             known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, with_packed);
         END IF;
@@ -81,6 +68,7 @@ DECLARE
     ids  text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
+        CONTINUE WHEN NOT @extschema@._inbox_is_stream_name(name) AND NOT @extschema@._inbox_has_claims(name, true);
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
         PERFORM FROM unnest(ids) AS k (id)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
@@ -127,15 +115,17 @@ BEGIN
 END $$;
 
 -- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[]) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
+    key text;
 BEGIN
-    IF declared.name IS NOT NULL THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = ANY (keys);
-    END IF;
-    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys);
+    -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
+    FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+    END LOOP;
+    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
@@ -156,7 +146,8 @@ BEGIN
         ORDER BY o.idempotence_id
         LIMIT batch_size) AS c;
     DELETE FROM @extschema@.sequential_inbox_idempotence c
-    WHERE c.message_type = type AND c.idempotence_id = ANY (old) AND coalesce(c.processed_at, c.created_at) < claimed_before;
+    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)] AND c.idempotence_id = ANY (old)
+      AND coalesce(c.processed_at, c.created_at) < claimed_before;
     GET DIAGNOSTICS removed = ROW_COUNT;
 END $$;
 

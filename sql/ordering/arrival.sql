@@ -36,7 +36,7 @@ BEGIN
         PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
         IF current_setting('transaction_isolation') = 'read committed' THEN
             UPDATE @extschema@.sequence_instance i SET state = i.state
-            WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN'
+            WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE
             RETURNING i.* INTO instance;
         ELSE
             -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
@@ -45,7 +45,7 @@ BEGIN
         BEGIN
             is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
             EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
-                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN');
+                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE);
             RAISE SQLSTATE 'IB001';
         EXCEPTION
             WHEN SQLSTATE 'IB001' THEN NULL;
@@ -64,11 +64,17 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
+    first   record;
     waiting record;
 BEGIN
+    SELECT m.id, m.state INTO first
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1;
+    IF first.state = 'WAITING' THEN     -- it sorts last, so all messages wait
+        RETURN ARRAY[first.id];
+    END IF;
     SELECT m.id, m.position INTO waiting
     FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY m.position LIMIT 1;
-    IF NOT FOUND OR (@extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')) AND @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
+    IF NOT FOUND OR @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
         RETURN '{}';
     END IF;
     RETURN ARRAY[waiting.id];
@@ -129,21 +135,23 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT c.ns[r.rank], CASE line.last + r.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END, line.last + r.rank
-        FROM @extschema@._inbox_by_instance(instances, ns) AS c
-        CROSS JOIN LATERAL (
-            SELECT CASE
-                WHEN front.messages = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
-                WHEN front.messages < 20 AND front.holds_back AND NOT front.has_incoming
-                THEN (SELECT CASE l.state WHEN 'OPEN' THEN greatest(l.last_waiting, front.last) END FROM @extschema@._inbox_line l WHERE l.id = c.instance)
-            END AS last
-            FROM (
-                SELECT count(*) AS messages, max(m.position) AS last, bool_or(m.state = 'INCOMING') AS has_incoming,
-                    bool_or(m.position > 0 AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL)) AS holds_back
+        SELECT p.n, CASE p.place WHEN 1 THEN 'READY' ELSE 'WAITING' END, p.place
+        FROM (
+            SELECT unnest(c.ns) AS n, line.last + generate_subscripts(c.ns, 1) AS place
+            FROM @extschema@._inbox_by_instance(instances, ns) AS c
+            CROSS JOIN LATERAL (
+                SELECT CASE
+                    WHEN count(*) = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
+                    WHEN count(*) < 20 AND bool_and(m.state <> 'INCOMING') AND bool_or(m.holds_back)
+                    THEN greatest(max(m.position), (
+                        -- WAITING sorts last. Each further index condition would be tested for a whole page of entries.
+                        SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
+                        WHERE o.sequence_instance_id = c.instance AND (o.position > 0) IS TRUE ORDER BY o.state DESC, o.position DESC LIMIT 1))
+                END AS last
                 FROM (
-                    SELECT o.state, o.position, o.next_attempt_at FROM @extschema@.sequenced_message o
-                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m) AS front     -- also FAILED and INCOMING
-            OFFSET 0) AS line
-        CROSS JOIN generate_subscripts(c.ns, 1) AS r (rank)
-        WHERE line.last IS NOT NULL;
+                    SELECT o.state, o.position, o.position > 0 AND (declared.on_failure = 'block' OR o.next_attempt_at IS NOT NULL) AS holds_back
+                    FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m     -- also FAILED and INCOMING
+                OFFSET 0) AS line
+            WHERE line.last IS NOT NULL) AS p;
 END $$;

@@ -4,38 +4,66 @@
 -- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup is a scalar
 -- subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
 
--- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the messages "ns"
--- need. Returns the instance of each message, or NULL. Unless the caller "will_process" messages, it does not wait for a running handler.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[], will_process boolean) RETURNS bigint[]
+-- Returns the instance of each context, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context) FROM unnest(contexts) AS c (context));
+END $$;
+
+-- Creates the missing "instances" of the messages "ns", sorted by context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    needs_all boolean := NOT will_process OR @extschema@._inbox_always_has_instance(declared);
-    expiry    timestamptz := @extschema@._inbox_instance_expiry(declared);
-    first     bigint := @extschema@._inbox_first_position(declared);
-    missing   text[];
-    locked    record;
+    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first   bigint := @extschema@._inbox_first_position(declared);
+    missing text[] := ARRAY(SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
 BEGIN
-    IF needs_all THEN
-        missing := ARRAY(
-            SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n
-            WHERE (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]) IS NULL
-            ORDER BY 1);
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
+    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    ON CONFLICT DO NOTHING;
+END $$;
+
+-- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the new messages "ns"
+-- need. Returns the instance of each message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    needs_all boolean := @extschema@._inbox_always_has_instance(declared);
+    instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
+BEGIN
+    IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
+    ELSIF array_remove(instances, NULL) = '{}' THEN
+        RETURN instances;
     END IF;
-    IF missing <> '{}' THEN
-        INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
-        SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
-        ON CONFLICT DO NOTHING;
+    RETURN ARRAY(
+        WITH locked AS MATERIALIZED (
+            SELECT c.members, (
+                SELECT i.id FROM @extschema@.sequence_instance i
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE) AS instance
+            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
+        SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
+END $$;
+
+-- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    instances bigint[] := @extschema@._inbox_find_instances(declared.name, contexts);
+    locked    bigint[];
+    busy      bigint;
+BEGIN
+    IF array_position(instances, NULL) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
+        instances := @extschema@._inbox_find_instances(declared.name, contexts);
     END IF;
-    SELECT array_agg(CASE
-        WHEN will_process THEN (
-            SELECT i.id FROM @extschema@.sequence_instance i
-            WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE)
-        ELSE (
-            SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = c.context FOR NO KEY UPDATE SKIP LOCKED)
-        END) AS instances, array_agg(c.n) AS ns
-    INTO locked
-    FROM (SELECT u.* FROM unnest(contexts) WITH ORDINALITY AS u (context, n) ORDER BY u.context COLLATE "C") AS c;
-    RETURN ARRAY(SELECT u.instance FROM unnest(locked.instances, locked.ns) AS u (instance, n) ORDER BY u.n);
+    locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
+    FOREACH busy IN ARRAY ARRAY(SELECT unnest(instances) EXCEPT SELECT unnest(locked)) LOOP
+        instances := array_replace(instances, busy, NULL);
+    END LOOP;
+    RETURN instances;
 END $$;
 
 -- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each message that
@@ -79,79 +107,83 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Returns the messages that form a run: the first in line of a stream's context, and the waiting ones at the next positions.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(instances bigint[], records bigint[], ns integer[]) RETURNS integer[]
+-- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next positions. Returns those
+-- messages and their records, the "successors" that they release with their instances, and the instances that they leave "complete".
+-- It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort before WAITING, so any such message breaks the match.
+-- Positions are consecutive if each one is the same "shift" away from its rank.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
+    instances bigint[], types text[], keys text[], INOUT ns integer[],
+    OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN ARRAY(
-        SELECT unnest(r.ns)
-        FROM (
-            SELECT b.instance, array_agg(b.n) AS ns, min(m.position) AS first
-            FROM (SELECT n, instances[n] AS instance, row_number() OVER (PARTITION BY instances[n] ORDER BY n) AS rank FROM unnest(ns) AS n) AS b
-            LEFT JOIN LATERAL (
-                SELECT o.sequence_instance_id, o.state, o.position FROM @extschema@.sequenced_message o WHERE o.id = records[b.n] LIMIT 1) AS m ON true
-            GROUP BY b.instance
-            HAVING min(m.position - b.rank) = max(m.position - b.rank) AND bool_and((
-                m.sequence_instance_id = b.instance AND m.position > 0
-                AND m.state = CASE b.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END) IS TRUE)) AS r
-        WHERE (
-            SELECT l.state = 'OPEN' AND l.processed_ahead = '{}' AND coalesce(l.next_position, r.first) = r.first AND l.has_one_head
-                AND coalesce(l.first_waiting > r.first, true)
-            FROM @extschema@._inbox_line l WHERE l.id = r.instance));
+    WITH run AS (
+        SELECT c.instance, c.ns, line.ids[:c.length] AS ids, i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
+            CASE WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position THEN line.ids[c.length + 1] END AS successor
+        FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
+        CROSS JOIN LATERAL (
+            SELECT o.next_position FROM @extschema@.sequence_instance o WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
+        CROSS JOIN LATERAL (
+            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, bool_and((
+                m.state = CASE m.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END
+                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
+                min(m.position - m.rank) AS least_shift, max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
+            FROM (
+                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id, row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
+                FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = c.instance AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
+                ORDER BY o.state, o.position LIMIT c.length + 1) AS m) AS line
+        WHERE line.matches AND line.least_shift = line.greatest_shift AND line.places[c.length] > 0
+          AND line.places[1] = coalesce(i.next_position, line.places[1]))
+    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o), array_agg(r.successor),
+        array_agg(r.instance) FILTER (WHERE r.successor IS NOT NULL), array_agg(r.instance) FILTER (WHERE r.is_complete)
+    INTO ns, records, successors, released, complete
+    FROM run r;
 END $$;
 
--- Marks the next message as READY in each instance that a run was taken from. "passed" is as in _inbox_update_instances().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_after_runs(declared @extschema@.sequence_type, passed bigint[]) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    positioned boolean := @extschema@._inbox_has_positions(declared);
-    next       record;
-BEGIN
-    SELECT array_agg(r.instance) FILTER (WHERE w.is_next) AS instances, array_agg(w.id) FILTER (WHERE w.is_next) AS messages,
-        array_agg(r.instance) FILTER (WHERE w.id IS NULL AND NOT positioned) AS complete
-    INTO next
-    FROM (SELECT p.instance, count(*) AS length FROM unnest(passed) AS p (instance) GROUP BY p.instance) AS r
-    LEFT JOIN LATERAL (
-        SELECT m.id, NOT positioned OR m.position = (SELECT i.next_position + r.length FROM @extschema@.sequence_instance i WHERE i.id = r.instance) AS is_next
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = r.instance AND m.state = 'WAITING'
-        ORDER BY m.position LIMIT 1) AS w ON true;
-    PERFORM @extschema@._inbox_mark_ready(next.instances, next.messages), @extschema@._inbox_update_instances(declared, passed, passed, next.complete);
-END $$;
-
--- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], records bigint[], ns integer[]) RETURNS integer[]
+-- Deletes the records of messages that count as processed when this transaction commits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     kind  text := CASE WHEN declared.name IS NULL THEN 'consumer' ELSE 'sequence' END;
-    ids   bigint[];
     taken record;
+BEGIN
+    FOR taken IN
+        WITH deleted AS (
+            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records) RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
+        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since, count(*) FILTER (WHERE d.attempts > 0) AS retries
+        FROM deleted d GROUP BY d.message_type
+    LOOP
+        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since),
+            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+    END LOOP;
+END $$;
+
+-- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    records bigint[];
+    runs    record;
+    passed  bigint[];
 BEGIN
     IF declared.name IS NULL THEN
         -- The record of a failed message must not be locked before its claim, and one that this waited for may have failed.
-        ns := ARRAY(
-            SELECT n FROM unnest(ns) AS n
-            WHERE (
-                SELECT true FROM @extschema@.sequenced_message m
-                WHERE m.id = records[n] AND (m.state = 'READY' AND m.sequence_instance_id IS NULL) IS TRUE FOR UPDATE SKIP LOCKED));
-    ELSIF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
-        ns := @extschema@._inbox_find_runs(instances, records, ns);
-    ELSE
+        SELECT coalesce(array_agg(n), '{}'), array_agg(m.id) INTO ns, records
+        FROM unnest(ns) AS n
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n] AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
+            FOR UPDATE SKIP LOCKED) AS m;
+        PERFORM @extschema@._inbox_hand_out_records(declared, records);
+        RETURN ns;
+    ELSIF NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         RETURN '{}';
     END IF;
-    ids := ARRAY(SELECT records[n] FROM unnest(ns) AS n);
-    FOR taken IN
-        WITH deleted AS (DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (ids) RETURNING m.message_type, m.idempotence_id, m.attempts)
-        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, count(*) FILTER (WHERE d.attempts > 0) AS retries
-        FROM deleted d GROUP BY d.message_type
-    LOOP
-        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys),
-            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
-    END LOOP;
-    IF FOUND AND declared.name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_release_after_runs(declared, ARRAY(SELECT instances[n] FROM unnest(ns) AS n));
-    END IF;
-    RETURN ns;
+    runs := @extschema@._inbox_find_runs(instances, types, keys, ns);
+    passed := ARRAY(SELECT instances[n] FROM unnest(runs.ns) AS n);
+    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records), @extschema@._inbox_mark_ready(runs.released, runs.successors),
+        @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
+    RETURN runs.ns;
 END $$;
 
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.

@@ -94,9 +94,9 @@ DECLARE
 BEGIN
     FOR waiting IN
         SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
-        FROM @extschema@.sequenced_message m
+        FROM (     -- with OFFSET, the join cannot choose the index of all messages by type
+            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
         JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
         GROUP BY t.message_type
     LOOP
         CONTINUE WHEN NOT is_recording AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;

@@ -119,7 +119,7 @@ BEGIN
     stored := known.id;
     instance := known.sequence_instance_id;
     IF declared.ordering = 'arrival' THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND i.state = 'OPEN';
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;

@@ -158,7 +158,7 @@ DECLARE
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
-        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, with_time),
+        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, message.created_at, with_time),
             @extschema@._inbox_release_successors(declared, instance, message.position),
             @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN

@@ -86,6 +86,25 @@ BEGIN
     RETURN stored;
 END $$;
 
+-- A poll writes its lease only into the first and the last message of a run. A WAITING message has the lease of the next such end.
+CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
+SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
+WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
+COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
+
+-- Keeps the rest of a run leased if this is its last message, which leaves out of turn.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pass_lease_forward(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
+        WHERE m.leased_until IS NULL AND m.id = (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING' AND o.position < message.position
+            ORDER BY o.position DESC LIMIT 1);
+    END IF;
+END $$;
+
 -- Ends the lease of a context, so that the next poll starts again at its first message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_clear_leases(instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -165,7 +184,10 @@ DECLARE
     due   timestamptz := since - @extschema@._inbox_backdating();
 BEGIN
     UPDATE @extschema@.sequenced_message m
-    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since
+    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since,
+        leased_until = coalesce(m.leased_until, (
+            SELECT e.leased_until FROM @extschema@._inbox_run_end e
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING' ORDER BY e.position LIMIT 1))
     WHERE m.id = ANY (messages);
     IF NOT FOUND THEN
         RETURN false;
@@ -179,16 +201,10 @@ END $$;
 CREATE OR REPLACE VIEW @extschema@._inbox_line AS
 SELECT i.id, i.state, i.next_position, i.processed_ahead,
     (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
-    -- States sort as FAILED, INCOMING, READY, SKIPPED, WAITING.
-    ARRAY(SELECT m.state::text FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state < 'WAITING' AND (m.position < i.next_position AND m.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
-     ORDER BY m.state DESC LIMIT 2) = '{READY}' AS has_one_head,     -- besides WAITING messages, only one READY one counts
     (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
     (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
     (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
      WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position LIMIT 1) AS first_waiting,
     (SELECT m.position FROM @extschema@.sequenced_message m
      WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_waiting,
     (SELECT m.position FROM @extschema@.sequenced_message m
@@ -214,7 +230,7 @@ BEGIN
     END IF;
 
     PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = message.id AND m.state = message.state AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    WHERE m.id = message.id AND (m.state = message.state) IS TRUE AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
     FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
     IF FOUND THEN
         RETURN true;

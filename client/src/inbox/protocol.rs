@@ -121,11 +121,12 @@ fn retries(consumer: &Consumer) -> [Value<'static>; 2] {
     ]
 }
 
-/// Returns for each message whether its handler must run now.
+/// Returns for each message whether its handler must run now. The last NULL spares the server
+/// planning the default of `payload_text`.
 pub(crate) fn take<'a>(consumer: &'a Consumer, batch: &[Delivery<'a, '_>]) -> Call<'a, Vec<bool>> {
     if let [delivery] = *batch {
         let sql = "SELECT pg_catalog.json_build_array(@.inbox_take(
-            $1, $2, $3, $4, $5, $6::bigint, $7, $8::jsonb))::text";
+            $1, $2, $3, $4, $5, $6::bigint, $7, $8::jsonb, NULL))::text";
         return Call::new(sql, scalars(consumer, delivery), read_json);
     }
     let sql = "SELECT pg_catalog.to_json(@.inbox_take_batch(
@@ -142,7 +143,7 @@ pub(crate) fn done(consumer: &Consumer) -> String {
 pub(crate) fn put<'a>(consumer: &'a Consumer, batch: &[Delivery<'a, '_>]) -> Call<'a, Vec<bool>> {
     if let [delivery] = *batch {
         let sql = "SELECT pg_catalog.json_build_array(@.inbox_put(
-            $1, $2, $3, $4, $5, $6::bigint, $7, $8::jsonb))::text";
+            $1, $2, $3, $4, $5, $6::bigint, $7, $8::jsonb, NULL))::text";
         return Call::new(sql, scalars(consumer, delivery), read_json);
     }
     let sql = "SELECT pg_catalog.to_json(@.inbox_put_batch(

@@ -40,6 +40,11 @@ SELECT count(*) AS single_calls FROM pg_stat_xact_user_functions WHERE funcname 
 SELECT inbox_take_batch('ba_line', '{11,11,12}', '{k,k,l}', '{p,p,p}'), inbox_done();
 SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = '_inbox_screen';
 COMMIT;
+-- Only the messages at the front of a line are a run.
+BEGIN;
+SELECT inbox_put_batch('ba_line', '{r1,r2,r3,r4}', '{r,r,r,r}', '{p,p,p,p}');
+SELECT ids, inbox_take_batch('ba_line', ids::text[], '{r,r}', '{p,p}') FROM unnest(ARRAY['{r2,r3}', '{r1,r3}', '{r3,r2}', '{r3,r5}', '{r4,r5}']) AS ids;
+ROLLBACK;
 SELECT name, context_id, state, next_position FROM sequence_instance WHERE name ~ '^ba_' ORDER BY 1, 2;
 SELECT name, idempotence_id, status FROM inbox_messages WHERE name ~ '^ba_' ORDER BY id;
 SELECT * FROM inbox_check();

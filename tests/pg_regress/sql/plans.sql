@@ -96,5 +96,22 @@ ROLLBACK;
 SELECT inbox_declare_sequence('small', '1 day', '[{"type": "old"}]');
 SELECT pages_read($$inbox_declare_sequence('small', '1 day', '[{"type": "new"}]')$$) > 1000 AS slow;
 
+-- A healthy arrival stream has no instances, and the statistics say so. Then an outage gives 30,000 contexts a line.
+BEGIN;
+SET LOCAL client_min_messages = warning;
+TRUNCATE sequence_instance CASCADE;
+SELECT inbox_declare_sequence('lines', ordering => 'arrival');
+ANALYZE sequence_instance;
+PREPARE slow_lines AS SELECT call FROM unnest(ARRAY[
+        $$inbox_take('lines', '#1', '#', '')$$, $$inbox_take_batch('lines', '{#2}', '{#}', '{p}')$$,
+        $$inbox_put_batch('lines', '{#3}', '{#}', '{p}')$$, $$inbox_put('lines', '#4', '#', '')$$,
+        $$inbox_poll('lines', contexts => '{#}')$$, $$inbox_take('lines', '#3', '#', '')$$,
+        $$inbox_take_batch('lines', '{#4}', '{#}', '{p}')$$]) AS call
+    WHERE pages_read(replace(call, '#', $1)) > 1000;
+EXECUTE slow_lines('before');
+INSERT INTO sequence_instance (name, context_id, retain_until) SELECT 'lines', lpad(n::text, 250), 'infinity' FROM generate_series(1, 30000) AS n;
+EXECUTE slow_lines('after');
+ROLLBACK;
+
 ALTER TABLE sequence_instance RESET (autovacuum_enabled);
 SELECT * FROM inbox_check();

@@ -170,6 +170,13 @@ SELECT inbox_force(stored('x3')), worked('pr_line');
 -- Skipping a successor leaves the lease alone.
 SELECT inbox_put('pr_line', 'z1', 'z', 'p'), inbox_put('pr_line', 'z2', 'z', 'p'), polled('pr_line'), inbox_skip(stored('z2')), polled('pr_line'),
     take('pr_line', 'z1', 'z');
+-- A lease is written into both ends of a run. It covers the messages between them, even if the last one is skipped, and no later ones.
+SELECT bool_and(inbox_put('pr_line', 'run' || n, 'run', 'p')) FROM generate_series(1, 6) AS n;
+SELECT polled('pr_line', 5);
+SELECT v.idempotence_id, m.leased_until IS NOT NULL AS is_written, v.leased_until IS NOT NULL AS is_leased
+FROM inbox_messages v JOIN sequenced_message m USING (id) WHERE v.context_id = 'run' ORDER BY id;
+SELECT take('pr_line', 'run1', 'run'), polled('pr_line'), inbox_skip(stored('run5')), take('pr_line', 'run2', 'run'), polled('pr_line'),
+    take('pr_line', 'run3', 'run'), polled('pr_line'), take('pr_line', 'run4', 'run'), worked('pr_line');
 -- The context is released when an older message gets ahead.
 SELECT bool_and(inbox_put('pr_steps', id, 'ahead', 'p', 'pr_' || left(id, 1))) FROM unnest('{b1,a1,a2}'::text[]) AS id;
 SELECT polled('pr_steps'), take('pr_steps', 'a1', 'ahead', 'pr_a'), take('pr_steps', 'a2', 'ahead', 'pr_a'), polled('pr_steps', 1),
