@@ -27,6 +27,8 @@ enum Way {
     ByHand,
     Single,
     Batch,
+    /// The same in an inbox with packed claims.
+    Packed,
     /// With `Consumer::plain`, which calls `inbox_claim_batch`.
     ClaimBatch,
     /// With `Consumer::sequence`, which calls `inbox_receive_batch`.
@@ -40,7 +42,7 @@ enum Way {
 type Case = (&'static str, &'static str, &'static str, Way, &'static str);
 
 #[rustfmt::skip]
-const CASES: [Case; 14] = [
+const CASES: [Case; 16] = [
     ("hand-written batch, unordered",  EXTENSION, "plain",      Way::ByHand,         ""),
     ("`process`, arrival",             EXTENSION, "arrival",    Way::Single,         ""),
     ("`process_batch`, `Consumer::plain`", EXTENSION, "plain",  Way::ClaimBatch,     "1"),
@@ -55,6 +57,8 @@ const CASES: [Case; 14] = [
     ("arrival, 1% fail, named",        EXTENSION, "arrival",    Way::NamedFailure,   "0.25"),
     ("arrival, 1% fail, unnamed",      EXTENSION, "arrival",    Way::UnnamedFailure, "0.06"),
     ("draining 1,000 behind a failure", EXTENSION, "arrival",   Way::Drain,          "0.2"),
+    ("arrival, packed claims",         EXTENSION, "arrival",    Way::Packed,         ""),
+    ("arrival, packed, `inbox.sql`",   INBOX_SQL, "arrival",    Way::Packed,         ""),
 ];
 
 /// A case with a database of its own, and what was measured so far.
@@ -74,8 +78,11 @@ impl Row {
     fn new(server: &Server, number: usize) -> anyhow::Result<Self> {
         let (_, edition, name, way, _) = CASES[number];
         let database = format!("network_{number}");
-        workload::create(server, &database, edition)?
-            .execute("CREATE TABLE one_table (LIKE inbox_claim_0 INCLUDING ALL)")?;
+        let mut owner = workload::create(server, &database, edition)?;
+        owner.execute("CREATE TABLE one_table (LIKE inbox_claim_0 INCLUDING ALL)")?;
+        if way == Way::Packed {
+            workload::pack(&mut owner)?;
+        }
         let (session, link) = server.connect_from_afar(&database)?;
         let claim_by_hand = session.prepare(
             "INSERT INTO one_table (consumer, message_id) SELECT 'plain', unnest($1::text[])
@@ -119,7 +126,7 @@ impl Row {
         let mut blocked = Producer::new("arrival", 1);
         Ok(match self.way {
             Way::Single => self.producer.healthy(1),
-            Way::ByHand | Way::Batch | Way::ClaimBatch | Way::ReceiveBatch => {
+            Way::ByHand | Way::Batch | Way::Packed | Way::ClaimBatch | Way::ReceiveBatch => {
                 self.producer.healthy(BATCH)
             }
             Way::NamedFailure | Way::UnnamedFailure => {

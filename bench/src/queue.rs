@@ -129,16 +129,21 @@ fn column<'r, T: FromSql<'r>>(rows: &'r [Row], place: usize) -> Vec<T> {
     rows.iter().map(|row| row.get(place)).collect()
 }
 
-/// Adds messages to the database `queue`, and returns the three kinds of queues in copies of it.
-/// Copying is much faster than filling each edition.
-fn fill(server: &Server, added: usize) -> anyhow::Result<[Queue; 3]> {
+/// Adds messages to the database `queue`.
+fn fill(server: &Server, added: usize) -> anyhow::Result<()> {
     for statements in [BY_HAND, INBOX] {
         let queue = Queue::open(server, "queue", statements)?;
         let batch = added.min(10_000);
         (0..added / batch).try_for_each(|_| queue.put(batch))?;
     }
+    Ok(())
+}
+
+/// Returns the three kinds of queues in copies of that database. Copying is much faster than filling
+/// each edition.
+fn copy(server: &Server, name: &str) -> anyhow::Result<[Queue; 3]> {
     server.connect_to("queue")?.settle()?;
-    let [extension, file] = ["extension", "file"].map(|edition| format!("queue_{edition}_{added}"));
+    let [extension, file] = ["extension", "file"].map(|edition| format!("queue_{edition}_{name}"));
     for copy in [&extension, &file] {
         let create = format!("CREATE DATABASE {copy} TEMPLATE queue STRATEGY file_copy");
         server.connect()?.execute(&create)?;
@@ -153,30 +158,47 @@ fn fill(server: &Server, added: usize) -> anyhow::Result<[Queue; 3]> {
     ])
 }
 
+/// The costs of one queue in each round.
+type Costs = Vec<[f64; 4]>;
+
+/// Lets the queues of both copies take turns, and returns the costs in each copy.
+fn compare(server: &Server, copies: [&[Queue; 3]; 2]) -> anyhow::Result<[Vec<Costs>; 2]> {
+    let mut costs = turns(server.rounds, 6, |it| copies[it / 3][it % 3].measure())?;
+    let second = costs.split_off(3);
+    Ok([costs, second])
+}
+
 pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
+    // Autovacuum would still be busy with these databases during the next benchmark.
+    let server = &Server::start(server.is_quick, Vec::new(), server.duration)?;
     let few = if server.is_quick { 1000 } else { 100_000 };
     let many = 10 * few;
     workload::create(server, "queue", EXTENSION)?.execute(TABLE)?;
-    let queues = [fill(server, few)?, fill(server, many - few)?];
-    let queues = queues.as_flattened();
-    let costs = turns(server.rounds, queues.len(), |queue| queues[queue].measure())?;
-    let cost = |queue: usize, step: usize| Vec::from_iter(costs[queue].iter().map(|it| it[step]));
+    fill(server, few)?;
+    let small = copy(server, "small")?;
+    fill(server, many - few)?;
+    let [costs, large] = compare(server, [&small, &copy(server, "large")?])?;
+    workload::pack(&mut server.connect_to("queue")?)?;
+    let [unpacked, packed] = compare(server, [&small, &copy(server, "packed")?])?;
 
+    let cost = |costs: &Costs, step: usize| Vec::from_iter(costs.iter().map(|it| it[step]));
+    let ratio = |own: &Costs, other: &Costs| median_ratio(&cost(own, 3), &cost(other, 3));
     let mut table = format!(
         "
-| µs/message, {few} stored | put | poll | take | total | ratio (target 4) | growth at {many} (target 1.5) |
-|---|--:|--:|--:|--:|--:|--:|
+| µs/message, {few} stored | put | poll | take | total | ratio (target 4) | growth at {many} (target 1.5) | the same, claims packed |
+|---|--:|--:|--:|--:|--:|--:|--:|
 "
     );
     let labels = ["hand-written queue", "extension", "`inbox.sql`"];
     for (queue, label) in labels.iter().enumerate() {
         let [put, poll, take, total] =
-            [0, 1, 2, 3].map(|step| quantile(&mut cost(queue, step), 0.5));
-        let ratio = median_ratio(&cost(queue, 3), &cost(0, 3));
-        let growth = median_ratio(&cost(queue + labels.len(), 3), &cost(queue, 3));
+            [0, 1, 2, 3].map(|step| quantile(&mut cost(&costs[queue], step), 0.5));
         writeln!(
             table,
-            "| {label} | {put:.0} | {poll:.0} | {take:.0} | {total:.0} | {ratio:.1} | {growth:.2} |"
+            "| {label} | {put:.0} | {poll:.0} | {take:.0} | {total:.0} | {:.1} | {:.2} | {:.2} |",
+            ratio(&costs[queue], &costs[0]),
+            ratio(&large[queue], &costs[queue]),
+            ratio(&packed[queue], &unpacked[queue]),
         )?;
     }
     Ok(table)

@@ -32,6 +32,19 @@ pub(crate) fn create(server: &Server, database: &str, edition: &str) -> anyhow::
     Ok(session)
 }
 
+/// Packs all claims, as a busy inbox does within minutes, and adds two more runs of packed claims.
+pub(crate) fn pack(session: &mut Session) -> anyhow::Result<()> {
+    session.execute("UPDATE inbox_setting SET value = '0' WHERE name = 'claim_table_size'")?;
+    while session.number("SELECT max(generation) FROM inbox_claim_ring")? < 5 {
+        session.execute(
+            "SELECT inbox_claim_batch('other', array_agg(gen_random_uuid()::text))
+             FROM generate_series(1, 10000)",
+        )?;
+        session.execute("CALL inbox_run_housekeeping()")?;
+    }
+    Ok(())
+}
+
 /// The content of a payload.
 pub(crate) struct Event {
     /// The place in its context, from 1.
