@@ -5605,7 +5605,7 @@ BEGIN
     END IF;
     verdict := @extschema@._inbox_admit(declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id) THEN
-        IF verdict.decision = 'duplicate' THEN
+        IF verdict.decision = 'duplicate' AND intent <> 'fail' THEN
             PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);     -- raises an error if it is none
         END IF;
         PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty
@@ -5851,6 +5851,7 @@ DECLARE
     screened    record := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
     is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
     turn        record;
+    decision    text;
     stored      @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
@@ -5865,14 +5866,20 @@ BEGIN
             END IF;
             RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, bytes, error, max_attempts, backoff, is_conflict);
         END IF;
-    ELSIF screened.is_new AND screened.problem IS NOT NULL THEN
-        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
-    ELSIF screened.is_new AND context IS NULL THEN
+    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
         IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
             RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, error, max_attempts, backoff, is_conflict);
         END IF;
-    ELSIF screened.is_new AND @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail') = 'process' THEN
-        RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts, backoff, is_conflict);
+    ELSIF screened.is_new AND screened.problem IS NULL THEN
+        decision := @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail');
+        IF decision = 'process' THEN
+            RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts, backoff, is_conflict);
+        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
+            screened := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
+        END IF;
+    END IF;
+    IF screened.is_new AND screened.problem IS NOT NULL THEN
+        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
     END IF;
     -- If inbox_take() was not rolled back, 'ignored' could lose the message.
     IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL AND screened.stored IS NULL THEN

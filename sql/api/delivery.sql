@@ -248,7 +248,7 @@ BEGIN
     END IF;
     verdict := @extschema@._inbox_admit(declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id) THEN
-        IF verdict.decision = 'duplicate' THEN
+        IF verdict.decision = 'duplicate' AND intent <> 'fail' THEN
             PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);     -- raises an error if it is none
         END IF;
         PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty

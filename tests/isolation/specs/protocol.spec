@@ -30,8 +30,10 @@ step o_put_numbers  { SELECT inbox_put('numbers', id, 'k', 'p', "position" => n)
 step o_take         { SELECT inbox_take('line', 'm1', 'k', 'p'), inbox_done(); }
 step o_take_plain   { SELECT inbox_take('line', 'm1', NULL, 'p'), inbox_done(); }
 step o_batch        { SELECT inbox_take_batch('line', ARRAY['m1', 'm2', 'x'], ARRAY['k', 'k', 'l'], ARRAY['p', 'p', 'p']::bytea[]), inbox_done(); }
+step o_take_run     { SELECT inbox_take_batch('line', ARRAY['m1', 'm2'], ARRAY['k', 'k'], ARRAY['p', 'p']::bytea[]), inbox_done(); }
 step o_receive      { SELECT decision FROM inbox_receive('line', 'm1', 'k'); }
 step o_fail         { SELECT inbox_record_failure('line', 'm1', 'k', 'p', 'the outcome of the commit is unknown'); }
+step o_fail_number  { SELECT inbox_record_failure('numbers', 'n1', 'elsewhere', 'p', 'broken', "position" => 1); }
 step o_old_fail     { SELECT inbox_fail('line', 'm1'); }
 step o_poll         { SELECT id, alone, attempts FROM inbox_poll('line', lease => '0', backoff => '0'); }
 step o_poll_numbers { SELECT id FROM inbox_poll('numbers'); }
@@ -45,11 +47,19 @@ permutation h_begin h_fail o_take h_commit o_stored
 permutation h_begin h_fail_plain o_take_plain h_commit o_stored
 permutation h_begin h_fail o_batch h_commit o_stored
 permutation o_snapshot h_fail_plain o_take_plain o_end
+# A second copy of a polled message reads the line after it has waited for the lock.
+permutation o_put o_put_more h_begin h_take o_take h_done o_stored
+permutation o_put o_put_more h_begin h_take o_take h_rollback o_stored
+permutation o_put o_put_more h_begin h_fail o_take h_commit o_stored
+permutation o_put o_put_more h_begin h_take o_take_run h_done o_stored
+permutation o_put o_put_more h_begin h_fail o_take_run h_commit o_stored
 
 # Rule 2: a failure waits for the outcome of the commit.
 permutation h_begin h_take o_fail h_done o_stored
 permutation h_begin h_take h_prepare h_finish o_fail
 permutation h_begin h_take o_fail h_rollback o_stored
+# If the winner was a different message with the same id, the loser is kept as invalid.
+permutation h_begin h_take_number o_fail_number h_done o_stored
 
 # Rule 4: one winner, with or without a context, and whichever function claims.
 permutation h_begin h_take o_take_plain h_done
