@@ -298,6 +298,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_may_use_ring(text, boolean)',
         '_inbox_message_has_passed(bigint)',
         '_inbox_missing_types(bigint, jsonb, text[])',
+        '_inbox_move_run_end(sequenced_message)',
         '_inbox_names_of(text)',
         '_inbox_new_message(text, text, bigint, bytea, jsonb)',
         '_inbox_next_rotation(inbox_claim_ring)',
@@ -311,7 +312,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_overdue_reason(sequence_type)',
         '_inbox_packed_claims(text, text)',
         '_inbox_page(bytea, bigint)',
-        '_inbox_pass_lease_forward(sequenced_message)',
         '_inbox_passed_types(bigint, text[])',
         '_inbox_payload(bytea, text)',
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
@@ -657,7 +657,7 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --     its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
 -- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
--- in every statement that writes.
+-- in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY, SKIPPED, WAITING.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -760,7 +760,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the lookup of a context
--- from choosing this one, as long as it hides a condition on the state in IS TRUE.
+-- from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does not imply the predicate.
 CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until) WHERE state IS NOT NULL;
 DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
@@ -2473,7 +2473,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys 
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
-    kept          text[];
+    still_claimed text[];
     key           text;
 BEGIN
     IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
@@ -2485,8 +2485,8 @@ BEGIN
         WHERE (
             SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL);
     IF keys <> '{}' AND stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
-        kept := @extschema@._inbox_find_in_ring(ring_name, keys, true);
-        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(kept));
+        still_claimed := @extschema@._inbox_find_in_ring(ring_name, keys, true);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(still_claimed));
     END IF;
     FOREACH key IN ARRAY keys LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
@@ -2578,8 +2578,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
-        OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0);
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
 END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.
@@ -2696,7 +2695,6 @@ DECLARE
     ids  text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        CONTINUE WHEN NOT @extschema@._inbox_is_stream_name(name) AND NOT @extschema@._inbox_has_claims(name, true);
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
         PERFORM FROM unnest(ids) AS k (id)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
@@ -2773,6 +2771,7 @@ BEGIN
         WHERE o.message_type = type AND o.idempotence_id > after
         ORDER BY o.idempotence_id
         LIMIT batch_size) AS c;
+    -- The range limits the index scan if the plan uses "= ANY" only as a filter.
     DELETE FROM @extschema@.sequential_inbox_idempotence c
     WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)] AND c.idempotence_id = ANY (old)
       AND coalesce(c.processed_at, c.created_at) < claimed_before;
@@ -3085,9 +3084,7 @@ END $$;
 -- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT b.instance, array_agg(b.n)
-    FROM (SELECT instances[n] AS instance, n FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL ORDER BY 1, 2) AS b
-    GROUP BY b.instance $$;
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id. Its
 -- payload is a separate argument, because PL/pgSQL copies a row at each call.
 
@@ -3176,14 +3173,15 @@ BEGIN
     RETURN stored;
 END $$;
 
--- A poll writes its lease only into the first and the last message of a run. A WAITING message has the lease of the next such end.
+-- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases also cover
+-- the WAITING messages before them.
 CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
 SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
 WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
 COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
 
--- Keeps the rest of a run leased if this is its last message, which leaves out of turn.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_pass_lease_forward(message @extschema@.sequenced_message) RETURNS void
+-- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would lose its lease.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_move_run_end(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
@@ -4513,7 +4511,7 @@ DECLARE
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
-    ELSIF array_remove(instances, NULL) = '{}' THEN
+    ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
         RETURN instances;
     END IF;
     RETURN ARRAY(
@@ -6508,7 +6506,7 @@ BEGIN
     message.rejected := message.rejected AND (
         message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, message.created_at, true),
-        @extschema@._inbox_pass_lease_forward(message);
+        @extschema@._inbox_move_run_end(message);
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false

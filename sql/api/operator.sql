@@ -72,7 +72,7 @@ BEGIN
     message.rejected := message.rejected AND (
         message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, message.created_at, true),
-        @extschema@._inbox_pass_lease_forward(message);
+        @extschema@._inbox_move_run_end(message);
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false

@@ -35,7 +35,7 @@
 --     its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
 -- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
--- in every statement that writes.
+-- in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY, SKIPPED, WAITING.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -138,7 +138,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the lookup of a context
--- from choosing this one, as long as it hides a condition on the state in IS TRUE.
+-- from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does not imply the predicate.
 CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until) WHERE state IS NOT NULL;
 DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS

@@ -196,7 +196,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys 
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
-    kept          text[];
+    still_claimed text[];
     key           text;
 BEGIN
     IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
@@ -208,8 +208,8 @@ BEGIN
         WHERE (
             SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL);
     IF keys <> '{}' AND stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
-        kept := @extschema@._inbox_find_in_ring(ring_name, keys, true);
-        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(kept));
+        still_claimed := @extschema@._inbox_find_in_ring(ring_name, keys, true);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(still_claimed));
     END IF;
     FOREACH key IN ARRAY keys LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
@@ -301,8 +301,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
-        OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0);
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
 END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.

@@ -68,7 +68,6 @@ DECLARE
     ids  text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        CONTINUE WHEN NOT @extschema@._inbox_is_stream_name(name) AND NOT @extschema@._inbox_has_claims(name, true);
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
         PERFORM FROM unnest(ids) AS k (id)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
@@ -145,6 +144,7 @@ BEGIN
         WHERE o.message_type = type AND o.idempotence_id > after
         ORDER BY o.idempotence_id
         LIMIT batch_size) AS c;
+    -- The range limits the index scan if the plan uses "= ANY" only as a filter.
     DELETE FROM @extschema@.sequential_inbox_idempotence c
     WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)] AND c.idempotence_id = ANY (old)
       AND coalesce(c.processed_at, c.created_at) < claimed_before;

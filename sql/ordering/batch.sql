@@ -35,7 +35,7 @@ DECLARE
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
-    ELSIF array_remove(instances, NULL) = '{}' THEN
+    ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
         RETURN instances;
     END IF;
     RETURN ARRAY(

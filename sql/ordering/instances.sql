@@ -133,6 +133,4 @@ END $$;
 -- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT b.instance, array_agg(b.n)
-    FROM (SELECT instances[n] AS instance, n FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL ORDER BY 1, 2) AS b
-    GROUP BY b.instance $$;
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;

@@ -86,14 +86,15 @@ BEGIN
     RETURN stored;
 END $$;
 
--- A poll writes its lease only into the first and the last message of a run. A WAITING message has the lease of the next such end.
+-- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases also cover
+-- the WAITING messages before them.
 CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
 SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
 WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
 COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
 
--- Keeps the rest of a run leased if this is its last message, which leaves out of turn.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_pass_lease_forward(message @extschema@.sequenced_message) RETURNS void
+-- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would lose its lease.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_move_run_end(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
