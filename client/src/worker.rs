@@ -24,7 +24,7 @@ use crate::{
 impl Consumer {
     /// Processes stored messages with up to `concurrency` handlers at once: different contexts in
     /// parallel, and each context in order. When the token of [`stop_with`](Self::stop_with) is
-    /// cancelled, it lets the running handlers finish and returns.
+    /// cancelled, it starts no new poll, finishes the messages that it has leased, and returns.
     ///
     /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
     /// the pool needs more than `concurrency` connections if others share it. While the database is

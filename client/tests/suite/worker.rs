@@ -2,7 +2,8 @@
 
 use std::{collections::HashSet, sync::Mutex, time::Duration};
 
-use inbox_test_support::{Database, start_cluster};
+use deadpool_postgres::Pool;
+use inbox_test_support::{Database, start_cluster, wait_for};
 use sequential_inbox_client::{Consumer, Error, Swept};
 use sqlx::PgPool;
 use tokio::task::{JoinHandle, block_in_place};
@@ -26,9 +27,9 @@ fn consumer(stop: &CancellationToken) -> Consumer {
         .poll_interval(Duration::from_millis(20))
 }
 
-/// Starts four workers with a pool of this size.
-fn start(consumer: &Consumer, inbox: &Inbox, size: usize) -> JoinHandle<Result<Swept, Error>> {
-    let (consumer, pool) = (consumer.clone(), inbox.pool(size));
+/// Starts four workers.
+fn start(consumer: &Consumer, pool: Pool) -> JoinHandle<Result<Swept, Error>> {
+    let consumer = consumer.clone();
     tokio::spawn(async move {
         consumer
             .work(|| pool.get(), 4, |tx, it| Box::pin(write(tx, it)))
@@ -53,17 +54,38 @@ async fn put_blocked(inbox: &Inbox, count: usize, contexts: usize) -> Client {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_running_messages_are_leased_and_a_stop_lets_them_finish() {
     // The limit is the concurrency, then the pool, then the number of contexts.
-    for (pool, contexts, running) in [(8, 10, 4), (2, 10, 2), (8, 3, 3)] {
+    for (size, contexts, running) in [(8, 10, 4), (2, 10, 2), (8, 3, 3)] {
         let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
         let blocker = put_blocked(&inbox, 30, contexts).await;
-        let workers = start(&consumer(&stop).poll_interval(HOUR), &inbox, pool);
+        let pool = inbox.pool(size);
+        let workers = start(&consumer(&stop).poll_interval(HOUR), pool.clone());
         inbox.wait_for(running, BLOCKED);
-        assert_eq!(inbox.count(LEASED), running);
         stop.cancel();
+        // A spare worker may still be polling, and would find what the others are about to release.
+        block_in_place(|| {
+            wait_for("the spare workers to return their connections", || {
+                let status = pool.status();
+                ((status.size - status.available) as i64 == running).then_some(())
+            })
+        });
+        assert_eq!(inbox.count(LEASED), running);
         drop(blocker);
         assert_eq!(workers.await.unwrap().unwrap().processed as i64, running);
         assert_eq!((inbox.count("ledger"), inbox.count(LEASED)), (running, 0));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_during_a_poll_leaves_no_lease_behind() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let blocker = put_blocked(&inbox, 30, 10).await;
+    blocker.batch_execute("LOCK sequence_type").await.unwrap();
+    let workers = start(&consumer(&stop).poll_interval(HOUR), inbox.pool(4));
+    inbox.wait_for(1, &format!("{BLOCKED} AND query ~ 'inbox_poll'"));
+    stop.cancel();
+    drop(blocker);
+    assert_eq!(workers.await.unwrap().unwrap().processed, 1);
+    assert_eq!((inbox.count("ledger"), inbox.count(LEASED)), (1, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +139,7 @@ async fn g6_two_teams_keep_the_order_while_messages_arrive_and_fail() {
 async fn put_wakes_an_idle_worker() {
     let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
     let (consumer, mut client) = (consumer(&stop).poll_interval(HOUR), inbox.connect().await);
-    let workers = start(&consumer, &inbox, 4);
+    let workers = start(&consumer, inbox.pool(4));
     for (count, message) in (1..).zip(stream(5, 5)) {
         consumer.put(&mut client, &message).await.unwrap();
         inbox.wait_for(count, "ledger");
@@ -131,7 +153,7 @@ async fn g3_workers_survive_a_database_crash_and_blame_no_message() {
     let (cluster, stop) = (block_in_place(start_cluster), CancellationToken::new());
     let inbox = Inbox::with_stream_in(block_in_place(|| Database::on(&cluster)));
     let _blocker = put_blocked(&inbox, 30, 6).await;
-    let workers = start(&consumer(&stop).give_up_after(1), &inbox, 4);
+    let workers = start(&consumer(&stop).give_up_after(1), inbox.pool(4));
     inbox.wait_for(4, BLOCKED);
     block_in_place(|| {
         cluster
@@ -157,7 +179,7 @@ async fn g3_workers_survive_a_database_crash_and_blame_no_message() {
 #[tokio::test(flavor = "multi_thread")]
 async fn g11_a_wrong_configuration_ends_the_workers() {
     let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
-    let workers = start(&consumer(&stop).in_schema("nowhere"), &inbox, 4);
+    let workers = start(&consumer(&stop).in_schema("nowhere"), inbox.pool(4));
     assert_eq!(
         workers.await.unwrap().unwrap_err().sqlstate(),
         Some("3F000")
