@@ -312,6 +312,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_overdue_reason(sequence_type)',
         '_inbox_packed_claims(text, text)',
         '_inbox_page(bytea, bigint)',
+        '_inbox_page_has(bytea, bytea, bigint)',
         '_inbox_passed_types(bigint, text[])',
         '_inbox_payload(bytea, text)',
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
@@ -328,6 +329,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_save_start(sequence_type, sequence_instance)',
         '_inbox_position_start(sequence_type, sequence_instance, bigint)',
         '_inbox_position_waits_for(bigint)',
+        '_inbox_prefix(bytea)',
         '_inbox_processed_types(bigint, text[])',
         '_inbox_put(sequence_type, text, text, sequenced_message, bytea)',
         '_inbox_raise_bad_messages(text)',
@@ -336,9 +338,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_raise_not_done()',
         '_inbox_raise_processed_here(text)',
         '_inbox_raise_undeclared(text, text)',
-        '_inbox_read_page(integer, bigint)',
         '_inbox_read_parameter(text)',
         '_inbox_read_ring()',
+        '_inbox_read_run(integer)',
         '_inbox_read_setting(text)',
         '_inbox_read_status()',
         '_inbox_ready_runs()',
@@ -362,6 +364,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[], jsonb[])',
         '_inbox_save_instance(sequence_type, sequence_instance)',
         '_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text)',
+        '_inbox_search_run(integer, bigint, bytea[])',
         '_inbox_sequence_of(text)',
         '_inbox_set_lock_timeout(text)',
         '_inbox_settle(sequence_type, sequence_instance)',
@@ -1252,27 +1255,44 @@ RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
     ELSE @extschema@._inbox_portable_bytes(type) || decode('00', 'hex') || @extschema@._inbox_portable_bytes(key)
 END) FOR 12);
 
--- Returns the page of a hash. The first 4 bytes count.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
-LANGUAGE sql IMMUTABLE
-RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
+-- Returns the first 4 bytes of a hash, as a number below 2^32.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_prefix(hash bytea) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3);
 
--- Returns a page of a run. Each table has a statement of its own, so that its plan is cached.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 4294967296;
+
+-- Whether a hash is in its page. position() tries every byte, so it gets only the 40 hashes around its place. That is easy to
+-- guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    guess integer := (@extschema@._inbox_prefix(hash) * pages % 4294967296) * (length(hashes) / 12) / 4294967296;
+    part  bytea := substring(hashes FROM 1 + 12 * (guess - 20) FOR 12 * 40);
+BEGIN
+    RETURN position(hash IN CASE
+        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part ELSE hashes END) > 0;
+END $$;
+
+-- Returns the subscripts of the hashes that a run has. Each table has a statement of its own, so that its plan is cached.
 DO $$
 BEGIN
     EXECUTE format($create$
-        CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[]) RETURNS integer[]
         LANGUAGE plpgsql STABLE AS $body$
         DECLARE
-            content bytea;
+            answers boolean[];
         BEGIN
             CASE run %s END CASE;
-            IF NOT FOUND THEN
+            IF array_position(answers, NULL) IS NOT NULL THEN     -- a page is missing
                 PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
             END IF;
-            RETURN content;
+            RETURN array_positions(answers, true);
         END $body$ $create$, (
-        SELECT string_agg(format('WHEN %s THEN SELECT p.hashes INTO content FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place;', i), ' ')
+        SELECT string_agg(format($case$
+            WHEN %s THEN answers := ARRAY(
+                SELECT (SELECT @extschema@._inbox_page_has(p.hashes, hash, pages) FROM @extschema@.inbox_packed_%1$s p WHERE p.page = @extschema@._inbox_page(hash, pages))
+                FROM (SELECT unnest(wanted)) AS w (hash));$case$, i), '')
         FROM generate_series(0, 19) AS i));
 END $$;
 
@@ -1281,23 +1301,20 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
-#variable_conflict use_column
+DECLARE
+    hashes bytea[];
 BEGIN
-    -- This spares most sessions the planning of the next statement. The index can answer "id >= 0". Otherwise, Postgres would
+    -- This spares most sessions the planning of the next statements. The index can answer "id >= 0". Otherwise, Postgres would
     -- expect to read the whole table, and compile the statement.
     IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        SELECT array_agg(u.key), array_agg(@extschema@._inbox_hash(s.salt, type, u.key)) INTO keys, hashes
+        FROM unnest(keys) AS u (key) CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s;
         RETURN QUERY
-            SELECT DISTINCT ON (k.key) k.key, r.claimed_from, r.claimed_to
-            FROM @extschema@.inbox_claim_run r
-            CROSS JOIN (
-                SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
-                FROM unnest(keys) AS u (key)
-                CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
-                OFFSET 0) AS k     -- so that Postgres computes each hash once
+            SELECT DISTINCT ON (1) keys[n], r.claimed_from, r.claimed_to
+            FROM @extschema@.inbox_claim_run r CROSS JOIN unnest(@extschema@._inbox_search_run(r.id, r.pages, hashes)) AS n
             WHERE r.id >= 0 AND r.state = 'READY'
               -- NOT EXISTS would become a join that reads the whole table, which is usually empty when this is planned.
-              AND CASE WHEN position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0 THEN
-                  (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash) IS NOT TRUE END;
+              AND (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = hashes[n]) IS NOT TRUE;
     END IF;
 END $$;
 
@@ -2226,6 +2243,16 @@ BEGIN
     END IF;
 END $$;
 
+-- Returns all pages of a run.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_run(run integer) RETURNS SETOF bytea
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN QUERY EXECUTE format('SELECT p.hashes FROM @extschema@.inbox_packed_%s p', run);
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
+    END IF;
+END $$;
+
 -- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then joined as a
 -- whole. Of a large one, each row reads its page.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring) RETURNS TABLE (consumer text, message_id text)
@@ -2242,13 +2269,13 @@ BEGIN
             WHERE r.state = 'READY' AND NOT @extschema@._inbox_has_expired(r.claimed_to)),
         packed AS (
             SELECT p.generation, substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) AS hash
-            FROM (SELECT r.generation, @extschema@._inbox_read_page(r.id, generate_series(0, r.pages - 1)) AS hashes FROM run r WHERE r.is_small) AS p)
+            FROM (SELECT r.generation, @extschema@._inbox_read_run(r.id) AS hashes FROM run r WHERE r.is_small) AS p)
         SELECT DISTINCT f.consumer, f.message_id
         FROM (
             SELECT h.*, p.generation FROM hashed h JOIN packed p ON p.hash = h.hash
             UNION ALL
             SELECT h.*, r.generation FROM hashed h CROSS JOIN run r
-            WHERE NOT r.is_small AND position(h.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(h.hash, r.pages))) > 0) AS f
+            WHERE NOT r.is_small AND @extschema@._inbox_search_run(r.id, r.pages, ARRAY[h.hash]) <> '{}') AS f
         WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
 END $$;
 
@@ -6390,7 +6417,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 BEGIN
-    RETURN convert_from(bytes, 'UTF8');
+    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
+    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
 EXCEPTION
     WHEN data_exception THEN
         RETURN NULL;

@@ -201,7 +201,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 BEGIN
-    RETURN convert_from(bytes, 'UTF8');
+    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
+    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
 EXCEPTION
     WHEN data_exception THEN
         RETURN NULL;

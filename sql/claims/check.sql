@@ -19,6 +19,16 @@ BEGIN
     END IF;
 END $$;
 
+-- Returns all pages of a run.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_run(run integer) RETURNS SETOF bytea
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN QUERY EXECUTE format('SELECT p.hashes FROM @extschema@.inbox_packed_%s p', run);
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
+    END IF;
+END $$;
+
 -- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then joined as a
 -- whole. Of a large one, each row reads its page.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring) RETURNS TABLE (consumer text, message_id text)
@@ -35,13 +45,13 @@ BEGIN
             WHERE r.state = 'READY' AND NOT @extschema@._inbox_has_expired(r.claimed_to)),
         packed AS (
             SELECT p.generation, substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) AS hash
-            FROM (SELECT r.generation, @extschema@._inbox_read_page(r.id, generate_series(0, r.pages - 1)) AS hashes FROM run r WHERE r.is_small) AS p)
+            FROM (SELECT r.generation, @extschema@._inbox_read_run(r.id) AS hashes FROM run r WHERE r.is_small) AS p)
         SELECT DISTINCT f.consumer, f.message_id
         FROM (
             SELECT h.*, p.generation FROM hashed h JOIN packed p ON p.hash = h.hash
             UNION ALL
             SELECT h.*, r.generation FROM hashed h CROSS JOIN run r
-            WHERE NOT r.is_small AND position(h.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(h.hash, r.pages))) > 0) AS f
+            WHERE NOT r.is_small AND @extschema@._inbox_search_run(r.id, r.pages, ARRAY[h.hash]) <> '{}') AS f
         WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
 END $$;
 

@@ -29,27 +29,44 @@ RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
     ELSE @extschema@._inbox_portable_bytes(type) || decode('00', 'hex') || @extschema@._inbox_portable_bytes(key)
 END) FOR 12);
 
--- Returns the page of a hash. The first 4 bytes count.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
-LANGUAGE sql IMMUTABLE
-RETURN (get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3)) * pages / 4294967296;
+-- Returns the first 4 bytes of a hash, as a number below 2^32.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_prefix(hash bytea) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3);
 
--- Returns a page of a run. Each table has a statement of its own, so that its plan is cached.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 4294967296;
+
+-- Whether a hash is in its page. position() tries every byte, so it gets only the 40 hashes around its place. That is easy to
+-- guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    guess integer := (@extschema@._inbox_prefix(hash) * pages % 4294967296) * (length(hashes) / 12) / 4294967296;
+    part  bytea := substring(hashes FROM 1 + 12 * (guess - 20) FOR 12 * 40);
+BEGIN
+    RETURN position(hash IN CASE
+        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part ELSE hashes END) > 0;
+END $$;
+
+-- Returns the subscripts of the hashes that a run has. Each table has a statement of its own, so that its plan is cached.
 DO $$
 BEGIN
     EXECUTE format($create$
-        CREATE OR REPLACE FUNCTION @extschema@._inbox_read_page(run integer, place bigint) RETURNS bytea
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[]) RETURNS integer[]
         LANGUAGE plpgsql STABLE AS $body$
         DECLARE
-            content bytea;
+            answers boolean[];
         BEGIN
             CASE run %s END CASE;
-            IF NOT FOUND THEN
+            IF array_position(answers, NULL) IS NOT NULL THEN     -- a page is missing
                 PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
             END IF;
-            RETURN content;
+            RETURN array_positions(answers, true);
         END $body$ $create$, (
-        SELECT string_agg(format('WHEN %s THEN SELECT p.hashes INTO content FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place;', i), ' ')
+        SELECT string_agg(format($case$
+            WHEN %s THEN answers := ARRAY(
+                SELECT (SELECT @extschema@._inbox_page_has(p.hashes, hash, pages) FROM @extschema@.inbox_packed_%1$s p WHERE p.page = @extschema@._inbox_page(hash, pages))
+                FROM (SELECT unnest(wanted)) AS w (hash));$case$, i), '')
         FROM generate_series(0, 19) AS i));
 END $$;
 
@@ -58,23 +75,20 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
-#variable_conflict use_column
+DECLARE
+    hashes bytea[];
 BEGIN
-    -- This spares most sessions the planning of the next statement. The index can answer "id >= 0". Otherwise, Postgres would
+    -- This spares most sessions the planning of the next statements. The index can answer "id >= 0". Otherwise, Postgres would
     -- expect to read the whole table, and compile the statement.
     IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        SELECT array_agg(u.key), array_agg(@extschema@._inbox_hash(s.salt, type, u.key)) INTO keys, hashes
+        FROM unnest(keys) AS u (key) CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s;
         RETURN QUERY
-            SELECT DISTINCT ON (k.key) k.key, r.claimed_from, r.claimed_to
-            FROM @extschema@.inbox_claim_run r
-            CROSS JOIN (
-                SELECT u.key, @extschema@._inbox_hash(s.salt, type, u.key) AS hash
-                FROM unnest(keys) AS u (key)
-                CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s
-                OFFSET 0) AS k     -- so that Postgres computes each hash once
+            SELECT DISTINCT ON (1) keys[n], r.claimed_from, r.claimed_to
+            FROM @extschema@.inbox_claim_run r CROSS JOIN unnest(@extschema@._inbox_search_run(r.id, r.pages, hashes)) AS n
             WHERE r.id >= 0 AND r.state = 'READY'
               -- NOT EXISTS would become a join that reads the whole table, which is usually empty when this is planned.
-              AND CASE WHEN position(k.hash IN @extschema@._inbox_read_page(r.id, @extschema@._inbox_page(k.hash, r.pages))) > 0 THEN
-                  (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = k.hash) IS NOT TRUE END;
+              AND (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = hashes[n]) IS NOT TRUE;
     END IF;
 END $$;
 

@@ -5,6 +5,7 @@
 
 mod backlog;
 mod dumps;
+mod lookups;
 mod progress;
 mod restores;
 mod tables;

@@ -198,7 +198,7 @@ SELECT polled('pr_runs', 10, '0');
 -- Rule 7: bytes, text, an empty payload and a tombstone stay what they are.
 SELECT inbox_put('pr_bytes', 'bytes', NULL, '\x00ff', 'label', message_key => '\x00', headers => '{"a": 1}'),
     inbox_put('pr_bytes', 'text', payload_text => 'C:\x41'), inbox_put('pr_bytes', 'empty', NULL, ''),
-    inbox_put('pr_bytes', 'tombstone', payload_text => NULL);
+    inbox_put('pr_bytes', 'tombstone', payload_text => NULL), inbox_put('pr_bytes', 'latin1', NULL, '\xe9');
 SELECT id, type, payload, quote_nullable(payload_text), message_key, headers FROM inbox_poll('pr_bytes');
 SELECT inbox_record_failure('pr_bytes', 'tombstone', NULL, 'other', 'e', backoff => '1 hour'), take('pr_bytes', 'tombstone');
 SELECT payload IS NULL FROM sequenced_message WHERE idempotence_id = 'tombstone';
