@@ -292,7 +292,8 @@ fn an_upgrade_takes_a_moved_inbox_from_its_installer() {
              FOR name IN SELECT format('%s %s', i.type, i.identity) FROM pg_extension e
                  JOIN pg_depend d ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid AND d.deptype = 'e',
                  pg_identify_object(d.classid, d.objid, 0) AS i
-                 WHERE e.extname = 'sequential_inbox' AND i.type <> 'sequence' LOOP
+                 WHERE e.extname = 'sequential_inbox' AND NOT EXISTS (     -- sequences, array and row types follow by themselves
+                     SELECT FROM pg_depend o WHERE (o.classid, o.objid, o.deptype) = (d.classid, d.objid, 'i')) LOOP
                  EXECUTE format('ALTER %s OWNER TO inbox_installed', name);
              END LOOP;
          END $$",

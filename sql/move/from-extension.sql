@@ -21,6 +21,8 @@ BEGIN
         CROSS JOIN LATERAL pg_identify_object(d.classid, d.objid, d.objsubid) AS i
         WHERE d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e'
           AND i.type IN ('function', 'procedure', 'table', 'view', 'sequence', 'type')
+          -- Since PostgreSQL 17, array and row types are members, too. They leave together with their domain or table.
+          AND NOT (i.type = 'type' AND EXISTS (SELECT FROM pg_depend o WHERE (o.classid, o.objid, o.deptype) = (d.classid, d.objid, 'i')))
     LOOP
         EXECUTE format('ALTER EXTENSION sequential_inbox DROP %s %s', object.type, object.identity);
     END LOOP;
