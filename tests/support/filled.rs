@@ -98,7 +98,7 @@ pub fn contents(session: &mut Session) -> BTreeMap<String, String> {
              FROM pg_extension, unnest(extconfig, extcondition) AS d (relation, condition) JOIN pg_class c ON c.oid = relation
              WHERE extname = 'sequential_inbox'
              UNION ALL SELECT oid::regclass::text, relkind = 'S', '' FROM pg_class
-             WHERE relnamespace = current_schema()::regnamespace AND relkind IN ('r', 'S')
+             WHERE relnamespace = quote_ident(current_schema())::regnamespace AND relkind IN ('r', 'S')
                AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'sequential_inbox')",
             &[],
         )
