@@ -149,7 +149,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_always_has_instance(sequence_type)',
         '_inbox_annotate_claim(text, text, jsonb)',
         '_inbox_any_is_known_as(text[], text[], integer[])',
-        '_inbox_are_claimed(sequence_type, text[], text[], integer[], boolean)',
+        '_inbox_are_claimed(sequence_type, text[], text[], integer[])',
         '_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)',
         '_inbox_arrival_claim(sequence_type, text, text, text)',
         '_inbox_arrival_is_complete(sequence_type, bigint)',
@@ -189,7 +189,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_claim_out_of_line(sequence_type, text, text, bigint)',
         '_inbox_claim_plain(text, text)',
         '_inbox_claim_sequenced(text, text, bigint)',
-        '_inbox_claim_sorted(text, text[])',
         '_inbox_claim_stored(sequence_type, sequenced_message)',
         '_inbox_claiming_instance(text, text)',
         '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)',
@@ -228,10 +227,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_enter_ring()',
         '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)',
         '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, integer, interval, boolean)',
-        '_inbox_fast_are_current(text, text[])',
         '_inbox_fast_find(text, text[])',
-        '_inbox_fast_insert(text, text[])',
-        '_inbox_find_in_ring(text, text[], boolean)',
+        '_inbox_find_in_ring(text, text[])',
         '_inbox_find_in_table(sequence_type, text, text[])',
         '_inbox_find_instances(text, text[])',
         '_inbox_find_message(text, text, boolean)',
@@ -258,6 +255,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_hash(uuid, text, text)',
         '_inbox_insert_claim(sequence_type, text, text, bigint, text)',
         '_inbox_insert_claims(sequence_type, text[], text[], bigint[], integer[], text[])',
+        '_inbox_insert_new_claims(text, text[])',
         '_inbox_insert_plain_claim(text, text)',
         '_inbox_insert_plain_claims(text, text[])',
         '_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)',
@@ -349,7 +347,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_releasable(sequence_type, sequence_instance, boolean)',
         '_inbox_release_successors(sequence_type, sequence_instance, bigint)',
         '_inbox_remember_attempts(text, text, boolean, integer)',
-        '_inbox_renew_claims(text, text[], timestamp with time zone)',
+        '_inbox_renew_claims(text, text[])',
+        '_inbox_renew_old_claims(text, text[], timestamp with time zone)',
         '_inbox_reopen(sequence_type, sequence_instance)',
         '_inbox_replace_setting()',
         '_inbox_requeue(sequence_type, sequence_instance, sequenced_message)',
@@ -1554,6 +1553,24 @@ BEGIN
     RETURN coalesce(inserted, '{}');
 END $$;
 
+-- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That spares a second
+-- search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of them since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    CASE @extschema@._inbox_enter_ring() % 3
+    WHEN 0 THEN
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
+        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
+    WHEN 1 THEN
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
+        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
+    WHEN 2 THEN
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
+        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
+    END CASE;
+END $$;
+
 -- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -2473,8 +2490,8 @@ BEGIN
     RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
 END $$;
 
--- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
+-- Returns the messages that have a committed claim in the ring. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
@@ -2487,38 +2504,51 @@ BEGIN
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
           AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
-    IF with_packed AND cardinality(claimed) < cardinality(keys) THEN
+    IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
     RETURN claimed;
 END $$;
 
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it for a
--- whole retention from now on. Moving a packed claim is slow and leaves a row in inbox_claim_returned, and a busy inbox packs within
--- minutes. If "stored_since" is given, claims that have used less than a tenth of their retention therefore stay where they are.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
+-- whole retention from now on.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    current_table integer;
-    still_claimed text[];
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
     key           text;
 BEGIN
-    IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
-        RETURN;
-    END IF;
-    current_table := @extschema@._inbox_enter_ring() % 3;
-    keys := ARRAY(
+    FOREACH key IN ARRAY ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
-            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL);
-    IF keys <> '{}' AND stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
-        still_claimed := @extschema@._inbox_find_in_ring(ring_name, keys, true);
-        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(still_claimed));
-    END IF;
-    FOREACH key IN ARRAY keys LOOP
+            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+    LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
     END LOOP;
+END $$;
+
+-- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow and leaves a row in
+-- inbox_claim_returned, and a busy inbox packs within minutes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed text[];
+BEGIN
+    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the current table. An
+    -- older snapshot could miss that rotation.
+    IF current_setting('transaction_isolation') = 'read committed'
+        AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
+        AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
+    THEN
+        RETURN;
+    ELSIF stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
+        claimed := @extschema@._inbox_find_in_ring(ring_name, keys);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(claimed));
+    END IF;
+    IF keys <> '{}' THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, keys);
+    END IF;
 END $$;
 
 -- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
@@ -2532,11 +2562,12 @@ BEGIN
     IF declared.name IS NOT NULL THEN
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
-    IF NOT FOUND AND ring_name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key], CASE WHEN NOT with_time THEN stored_since END);
-        IF with_time THEN
-            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
-        END IF;
+    IF FOUND OR ring_name IS NULL THEN
+        RETURN;
+    ELSIF with_time THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]), @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+    ELSE
+        PERFORM @extschema@._inbox_renew_old_claims(ring_name, ARRAY[key], stored_since);
     END IF;
 END $$;
 
@@ -2654,15 +2685,6 @@ BEGIN
 END $$;
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
--- Claims messages in the ring, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(ring_name text, keys text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN coalesce(
-        @extschema@._inbox_fast_insert(ring_name, keys),
-        @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1)));
-END $$;
-
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
@@ -2685,8 +2707,9 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[], with_packed boolean) RETURNS boolean[]
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It keeps the gate of
+-- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
@@ -2703,7 +2726,7 @@ BEGIN
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
         known := @extschema@._inbox_find_in_table(declared, type, ids);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
-            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, with_packed);
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids);
         END IF;
         CONTINUE WHEN known = '{}';
         lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
@@ -2727,7 +2750,7 @@ BEGIN
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
             (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids, true) <> '{}' THEN
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
@@ -2735,36 +2758,27 @@ BEGIN
 END $$;
 
 -- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those whose state is
--- PROCESSED are marked so. If one is a duplicate after all, this returns false, and the caller must roll back.
+-- PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
-RETURNS boolean
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    in_ring  boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type     text;
-    ids      text[];
-    inserted bigint;
+    now     timestamptz := clock_timestamp();
+    in_ring boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    type    text;
+    ids     text[];
 BEGIN
-    FOREACH type IN ARRAY CASE WHEN @extschema@._inbox_ring_name(declared, '') IS NULL THEN '{}' ELSE @extschema@._inbox_types_in(types, ns) END LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        IF in_ring AND cardinality(@extschema@._inbox_claim_sorted(@extschema@._inbox_ring_name(declared, type), ids)) < cardinality(ids)
-            OR NOT in_ring AND @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, true) <> '{}'
-        THEN
-            RETURN false;
-        END IF;
+    FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
+        ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
     END LOOP;
-    IF in_ring AND @extschema@._inbox_outlives_ring(declared) IS NOT TRUE THEN
-        RETURN true;
-    END IF;
-    WITH claim AS (
+    IF NOT in_ring OR @extschema@._inbox_outlives_ring(declared) THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
         SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
         FROM unnest(ns, states) AS p (n, state)
-        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C"
-        ON CONFLICT DO NOTHING RETURNING true)
-    SELECT count(*) INTO inserted FROM claim;
-    RETURN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') AND inserted = cardinality(ns);
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence')
+        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C";
+    END IF;
 END $$;
 
 -- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
@@ -2778,7 +2792,7 @@ BEGIN
     FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
     END LOOP;
-    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
@@ -4594,7 +4608,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT @extschema@._inbox_insert_claims(declared, types, keys, instances, ns, states) OR @extschema@._inbox_any_is_known_as(aliases, keys, ns) THEN
+    PERFORM @extschema@._inbox_insert_claims(declared, types, keys, instances, ns, states);
+    IF @extschema@._inbox_any_is_known_as(aliases, keys, ns) THEN
         RAISE SQLSTATE 'IB001';
     ELSIF EXISTS (
         SELECT FROM unnest(ns) AS n
@@ -4606,7 +4621,7 @@ BEGIN
     END IF;
     RETURN true;
 EXCEPTION
-    WHEN SQLSTATE 'IB001' THEN
+    WHEN unique_violation OR SQLSTATE 'IB001' THEN
         RETURN false;
 END $$;
 
@@ -4986,7 +5001,8 @@ BEGIN
         PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
     END IF;
 
-    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
+    -- Two batches cannot deadlock, because both take the messages in the same order.
+    claimed := @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE NOT is_latest OR EXISTS (
@@ -5023,6 +5039,9 @@ BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
     IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+        RETURN false;
+    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN     -- it was put in the meantime
+        PERFORM @extschema@._inbox_insert_plain_claim(consumer, message_id);
         RETURN false;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
@@ -6046,8 +6065,7 @@ BEGIN
             records[i] := NULL;
         END LOOP;
     END IF;
-    -- The insert finds a packed claim, too, but by then a duplicate could have created an instance.
-    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored, declared.name IS NOT NULL AND (intent = 'put' OR @extschema@._inbox_always_has_instance(declared)));
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;
@@ -7144,12 +7162,6 @@ LANGUAGE plpgsql AS $$ BEGIN END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN NULL::text[];
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
-LANGUAGE sql IMMUTABLE RETURN NULL::text[];
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_are_current(ring_name text, keys text[]) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN NULL::boolean;
-
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -8240,7 +8252,7 @@ DECLARE
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_plain_claims}';
+    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_new_claims, _inbox_insert_plain_claims}';
     listed   record;
 BEGIN
     FOR listed IN

@@ -89,8 +89,7 @@ BEGIN
             records[i] := NULL;
         END LOOP;
     END IF;
-    -- The insert finds a packed claim, too, but by then a duplicate could have created an instance.
-    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored, declared.name IS NOT NULL AND (intent = 'put' OR @extschema@._inbox_always_has_instance(declared)));
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;

@@ -109,7 +109,8 @@ BEGIN
         PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
     END IF;
 
-    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
+    -- Two batches cannot deadlock, because both take the messages in the same order.
+    claimed := @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE NOT is_latest OR EXISTS (
@@ -146,6 +147,9 @@ BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
     IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+        RETURN false;
+    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN     -- it was put in the meantime
+        PERFORM @extschema@._inbox_insert_plain_claim(consumer, message_id);
         RETURN false;
     END IF;
     DELETE FROM @extschema@.sequenced_message m

@@ -156,6 +156,24 @@ BEGIN
     RETURN coalesce(inserted, '{}');
 END $$;
 
+-- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That spares a second
+-- search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of them since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    CASE @extschema@._inbox_enter_ring() % 3
+    WHEN 0 THEN
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
+        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
+    WHEN 1 THEN
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
+        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
+    WHEN 2 THEN
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
+        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
+    END CASE;
+END $$;
+
 -- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$

@@ -169,8 +169,8 @@ BEGIN
     RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
 END $$;
 
--- Returns the messages that have a committed claim in the ring. Packed claims are slow to find in SQL, and only needed "with_packed".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[], with_packed boolean) RETURNS text[]
+-- Returns the messages that have a committed claim in the ring. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
@@ -183,38 +183,51 @@ BEGIN
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
           AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
-    IF with_packed AND cardinality(claimed) < cardinality(keys) THEN
+    IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
     RETURN claimed;
 END $$;
 
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it for a
--- whole retention from now on. Moving a packed claim is slow and leaves a row in inbox_claim_returned, and a busy inbox packs within
--- minutes. If "stored_since" is given, claims that have used less than a tenth of their retention therefore stay where they are.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
+-- whole retention from now on.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    current_table integer;
-    still_claimed text[];
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
     key           text;
 BEGIN
-    IF @extschema@._inbox_fast_are_current(ring_name, keys) THEN
-        RETURN;
-    END IF;
-    current_table := @extschema@._inbox_enter_ring() % 3;
-    keys := ARRAY(
+    FOREACH key IN ARRAY ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
-            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL);
-    IF keys <> '{}' AND stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
-        still_claimed := @extschema@._inbox_find_in_ring(ring_name, keys, true);
-        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(still_claimed));
-    END IF;
-    FOREACH key IN ARRAY keys LOOP
+            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+    LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
     END LOOP;
+END $$;
+
+-- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow and leaves a row in
+-- inbox_claim_returned, and a busy inbox packs within minutes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed text[];
+BEGIN
+    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the current table. An
+    -- older snapshot could miss that rotation.
+    IF current_setting('transaction_isolation') = 'read committed'
+        AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
+        AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
+    THEN
+        RETURN;
+    ELSIF stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
+        claimed := @extschema@._inbox_find_in_ring(ring_name, keys);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(claimed));
+    END IF;
+    IF keys <> '{}' THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, keys);
+    END IF;
 END $$;
 
 -- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
@@ -228,11 +241,12 @@ BEGIN
     IF declared.name IS NOT NULL THEN
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
-    IF NOT FOUND AND ring_name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key], CASE WHEN NOT with_time THEN stored_since END);
-        IF with_time THEN
-            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
-        END IF;
+    IF FOUND OR ring_name IS NULL THEN
+        RETURN;
+    ELSIF with_time THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]), @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+    ELSE
+        PERFORM @extschema@._inbox_renew_old_claims(ring_name, ARRAY[key], stored_since);
     END IF;
 END $$;
 

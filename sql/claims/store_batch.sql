@@ -1,14 +1,5 @@
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
--- Claims messages in the ring, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(ring_name text, keys text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN coalesce(
-        @extschema@._inbox_fast_insert(ring_name, keys),
-        @extschema@._inbox_insert_plain_claims(ring_name, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1)));
-END $$;
-
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
@@ -31,8 +22,9 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[], with_packed boolean) RETURNS boolean[]
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It keeps the gate of
+-- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
@@ -49,7 +41,7 @@ BEGIN
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
         known := @extschema@._inbox_find_in_table(declared, type, ids);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
-            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, with_packed);
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids);
         END IF;
         CONTINUE WHEN known = '{}';
         lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
@@ -73,7 +65,7 @@ BEGIN
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
             (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids, true) <> '{}' THEN
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
@@ -81,36 +73,27 @@ BEGIN
 END $$;
 
 -- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those whose state is
--- PROCESSED are marked so. If one is a duplicate after all, this returns false, and the caller must roll back.
+-- PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
-RETURNS boolean
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    in_ring  boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type     text;
-    ids      text[];
-    inserted bigint;
+    now     timestamptz := clock_timestamp();
+    in_ring boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    type    text;
+    ids     text[];
 BEGIN
-    FOREACH type IN ARRAY CASE WHEN @extschema@._inbox_ring_name(declared, '') IS NULL THEN '{}' ELSE @extschema@._inbox_types_in(types, ns) END LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        IF in_ring AND cardinality(@extschema@._inbox_claim_sorted(@extschema@._inbox_ring_name(declared, type), ids)) < cardinality(ids)
-            OR NOT in_ring AND @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids, true) <> '{}'
-        THEN
-            RETURN false;
-        END IF;
+    FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
+        ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
     END LOOP;
-    IF in_ring AND @extschema@._inbox_outlives_ring(declared) IS NOT TRUE THEN
-        RETURN true;
-    END IF;
-    WITH claim AS (
+    IF NOT in_ring OR @extschema@._inbox_outlives_ring(declared) THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
         SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
         FROM unnest(ns, states) AS p (n, state)
-        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C"
-        ON CONFLICT DO NOTHING RETURNING true)
-    SELECT count(*) INTO inserted FROM claim;
-    RETURN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') AND inserted = cardinality(ns);
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence')
+        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C";
+    END IF;
 END $$;
 
 -- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
@@ -124,7 +107,7 @@ BEGIN
     FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
     END LOOP;
-    PERFORM @extschema@._inbox_renew_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.

@@ -44,16 +44,9 @@ LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
     'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
 
--- What inbox_claim_batch() does in the ring, for other functions: find or insert claims, and return their ids. NULL: SQL must do it.
+-- Does _inbox_find_in_ring(). NULL: SQL must do it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_find_5_wrapper';
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
-LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_insert_5_wrapper';
-
--- Whether the current table has all these claims, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_are_current(ring_name text, keys text[]) RETURNS boolean
-LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_are_current_5_wrapper';
 
 -- The next functions look something up in an index.
 

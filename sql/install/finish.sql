@@ -9,7 +9,7 @@ DECLARE
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_plain_claims}';
+    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_new_claims, _inbox_insert_plain_claims}';
     listed   record;
 BEGIN
     FOR listed IN

@@ -91,7 +91,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT @extschema@._inbox_insert_claims(declared, types, keys, instances, ns, states) OR @extschema@._inbox_any_is_known_as(aliases, keys, ns) THEN
+    PERFORM @extschema@._inbox_insert_claims(declared, types, keys, instances, ns, states);
+    IF @extschema@._inbox_any_is_known_as(aliases, keys, ns) THEN
         RAISE SQLSTATE 'IB001';
     ELSIF EXISTS (
         SELECT FROM unnest(ns) AS n
@@ -103,7 +104,7 @@ BEGIN
     END IF;
     RETURN true;
 EXCEPTION
-    WHEN SQLSTATE 'IB001' THEN
+    WHEN unique_violation OR SQLSTATE 'IB001' THEN
         RETURN false;
 END $$;
 

@@ -11,12 +11,6 @@ LANGUAGE plpgsql AS $$ BEGIN END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN NULL::text[];
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_insert(ring_name text, keys text[]) RETURNS text[]
-LANGUAGE sql IMMUTABLE RETURN NULL::text[];
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_are_current(ring_name text, keys text[]) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN NULL::boolean;
-
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN

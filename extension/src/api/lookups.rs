@@ -5,9 +5,7 @@ use pgrx::prelude::*;
 
 use crate::base::spi::{Db, Statement, keeps_snapshot, value};
 use crate::base::{Fast, Script};
-use crate::claims::store::{
-    Sequenced, are_current, claim_plain_batch, find_in_ring, processed_types,
-};
+use crate::claims::store::{Sequenced, find_in_ring, processed_types};
 use crate::ordering::conditions::may_be_complete;
 use crate::ordering::declared::{Ordering, Sequence};
 use crate::ordering::records::Records;
@@ -78,46 +76,14 @@ fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: pg_sys::Function
     look_up().unwrap_or(true)
 }
 
-/// Runs a step on the ring, unless SQL must do it, which knows what to do with an older snapshot.
-fn in_ring<T>(
-    ids: &Array<&str>,
-    call: pg_sys::FunctionCallInfo,
-    step: impl FnOnce(&Db, &[&str]) -> Fast<T>,
-) -> Option<T> {
-    let ids: Option<Vec<_>> = ids.iter().collect();
-    step(
-        &Db::of(Script::V5, call),
-        &ids.filter(|_| !keeps_snapshot())?,
-    )
-    .ok()
-}
-
-/// `_inbox_fast_find(ring_name, keys)`
+/// `_inbox_fast_find(ring_name, keys)`. SQL knows what to do with an older snapshot.
 #[pg_extern(sql = false)]
 fn inbox_fast_find_5(
     name: &str,
     ids: Array<&str>,
     call: pg_sys::FunctionCallInfo,
 ) -> Option<Vec<String>> {
-    in_ring(&ids, call, |db, ids| find_in_ring(db, name, ids))
-}
-
-/// `_inbox_fast_are_current(ring_name, keys)`
-#[pg_extern(sql = false)]
-fn inbox_fast_are_current_5(
-    name: &str,
-    ids: Array<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> Option<bool> {
-    in_ring(&ids, call, |db, ids| are_current(db, name, ids))
-}
-
-/// `_inbox_fast_insert(ring_name, keys)`
-#[pg_extern(sql = false)]
-fn inbox_fast_insert_5(
-    name: &str,
-    ids: Array<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> Option<Vec<String>> {
-    in_ring(&ids, call, |db, ids| claim_plain_batch(db, name, ids)).map(Vec::from_iter)
+    let ids: Option<Vec<_>> = ids.iter().collect();
+    let ids = ids.filter(|_| !keeps_snapshot())?;
+    find_in_ring(&Db::of(Script::V5, call), name, &ids).ok()
 }

@@ -141,7 +141,7 @@ impl<'a> Ring<'a> {
     }
 
     /// Whether the current table has the claim.
-    pub fn is_current(&self, consumer: &str, message_id: &str) -> bool {
+    fn is_current(&self, consumer: &str, message_id: &str) -> bool {
         let key = [Key::Text(consumer), Key::Text(message_id)];
         !self.lacks_name[self.current] && self.current_table.contains(BY_KEY, key)
     }

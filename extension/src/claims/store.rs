@@ -66,13 +66,7 @@ pub fn find_in_ring(db: &Db, name: &str, ids: &[&str]) -> Fast<Vec<String>> {
     Ok(claimed)
 }
 
-/// Whether the current table of the ring has the claims of all these messages.
-pub fn are_current(db: &Db, name: &str, ids: &[&str]) -> Fast<bool> {
-    let ring = Ring::enter(db)?;
-    Ok(ids.iter().all(|id| ring.is_current(name, id)))
-}
-
-/// Claims many messages under one name in the ring. Returns those that are not duplicates.
+/// Claims many messages for a plain consumer. Returns those that are not duplicates.
 pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<String>> {
     let ring = Ring::enter_for(db, consumer, ids.len())?;
     // Two batches cannot deadlock, because both take the messages in the same order.
@@ -88,11 +82,7 @@ pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<
     let (new, others) = unknown.split_at(ring.insert_new(consumer, &unknown, || true));
     let mut claimed: HashSet<String> = new.iter().map(|id| (*id).to_owned()).collect();
     if !others.is_empty() {
-        let (kind, waiter) = match consumer.strip_prefix(STREAM_PREFIX) {
-            Some(message_type) => (Kind::Sequence, message_type),
-            None => (Kind::Consumer, consumer),
-        };
-        let _wait = Wait::begin(kind, waiter, || {
+        let _wait = Wait::begin(Kind::Consumer, consumer, || {
             others
                 .iter()
                 .filter(|id| ring.is_in_flight(consumer, id))

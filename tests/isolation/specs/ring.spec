@@ -14,6 +14,10 @@ step c_rotate      { SELECT rotated FROM inbox_housekeeping(); }
 step c_patient     { CALL set_locally('rotation_lock_timeout', '9s'); }
 step c_rollback_to { ROLLBACK TO before; }
 step c_release     { SELECT inbox_release('billing', 'm'); }
+step c_put         { SELECT inbox_put('billing', 'm', NULL, 'p'); }
+step c_take        { SELECT inbox_take('billing', 'm', NULL, 'p'), inbox_done(); }
+step c_declare     { SELECT inbox_declare_sequence('line', ordering => 'arrival'), inbox_put('line', 'first', 'k', 'p'); }
+step c_lock_line   { SELECT FROM sequence_instance FOR UPDATE; }
 step c_commit      { COMMIT; }
 
 step c_pack        { CALL pack(); }
@@ -21,17 +25,22 @@ step c_pack        { CALL pack(); }
 session keeper
 step k_begin       { BEGIN; }
 step k_rotate      { SELECT rotated FROM inbox_housekeeping(); }
+step k_close_gate  { LOCK inbox_claim_ring IN EXCLUSIVE MODE; }
+step k_take        { SELECT inbox_take('line', 'm', 'l', 'p'), inbox_done(); }
 step k_commit      { COMMIT; }
 step k_rollback    { ROLLBACK; }
 
 session repeatable
 step r_begin       { BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) > 0 AS packed FROM inbox_claim_run; }
 step r_claim       { SELECT inbox_claim('billing', 'm'); }
+step r_take        { SELECT inbox_take('billing', 'm', NULL, 'p'); }
 step r_rollback    { ROLLBACK; }
 
 session other
 step o_claim       { SELECT inbox_claim('billing', 'm'); }
 step o_try         { SELECT inbox_try_claim('billing', 'm'), inbox_try_claim('billing', 'n'); }
+step o_release     { SELECT inbox_release('billing', 'm'); }
+step o_batch       { SELECT inbox_take_batch('line', ARRAY['m', 'n'], ARRAY['l', 'k'], ARRAY['p', 'p']::bytea[]), inbox_done(); }
 step o_read        { BEGIN; SELECT FROM inbox_claim_1; }
 step o_commit      { COMMIT; }
 
@@ -54,3 +63,9 @@ permutation c_claim k_rotate c_begin c_release o_try(*) o_claim c_rollback_to c_
 permutation c_claim c_pack c_begin c_release o_claim c_commit
 permutation c_claim c_pack c_begin c_release o_try(*) o_claim c_rollback_to c_commit
 permutation c_claim c_pack r_begin c_release r_claim r_rollback
+# A batch searches the ring once. A claim that commits after that cannot be sealed, so the unique key finds it.
+permutation c_declare c_begin c_lock_line o_batch k_take k_begin k_rotate(*) k_commit c_commit
+# A stored message that is newer than the last rotation has its claim: a release that overlaps with the put leaves it.
+permutation c_begin c_put k_begin k_close_gate o_release c_commit k_commit c_take c_claim
+# An older snapshot cannot know that there was no rotation.
+permutation c_put r_begin k_rotate r_take r_rollback
