@@ -148,6 +148,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_advance(sequence_type, sequence_instance, bigint)',
         '_inbox_always_has_instance(sequence_type)',
         '_inbox_annotate_claim(text, text, jsonb)',
+        '_inbox_any_changes_context(text[], text[], text[], integer[])',
         '_inbox_any_is_known_as(text[], text[], integer[])',
         '_inbox_are_claimed(sequence_type, text[], text[], integer[])',
         '_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)',
@@ -189,6 +190,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_claim_out_of_line(sequence_type, text, text, bigint)',
         '_inbox_claim_plain(text, text)',
         '_inbox_claim_sequenced(text, text, bigint)',
+        '_inbox_claim_sorted(text, text[])',
         '_inbox_claim_stored(sequence_type, sequenced_message)',
         '_inbox_claiming_instance(text, text)',
         '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)',
@@ -353,7 +355,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_replace_setting()',
         '_inbox_requeue(sequence_type, sequence_instance, sequenced_message)',
         '_inbox_resolve_failure(text, text, bigint)',
-        '_inbox_rest_of_batch(boolean[], text[], text[])',
+        '_inbox_rest_of_batch(boolean[], text[], text[], text[])',
         '_inbox_return_packed(text, text, bigint)',
         '_inbox_ring_has(text, text)',
         '_inbox_ring_name(sequence_type, text)',
@@ -2685,6 +2687,13 @@ BEGIN
 END $$;
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
+-- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+END $$;
+
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
@@ -5001,8 +5010,7 @@ BEGIN
         PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
     END IF;
 
-    -- Two batches cannot deadlock, because both take the messages in the same order.
-    claimed := @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
+    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE NOT is_latest OR EXISTS (
@@ -5041,7 +5049,7 @@ BEGIN
     IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
         RETURN false;
     ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN     -- it was put in the meantime
-        PERFORM @extschema@._inbox_insert_plain_claim(consumer, message_id);
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
         RETURN false;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
@@ -6031,6 +6039,20 @@ BEGIN
           END);
 END $$;
 
+-- Whether one of the messages "ns" is stored in another context than it has now. Its resend can move it, which changes the results in both
+-- contexts. Only single calls in the given order get those right.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(types text[], keys text[], contexts text[], ns integer[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM unnest(ns) AS n
+        WHERE contexts[n] IS NOT NULL AND (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n]
+              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) <> contexts[n]
+            LIMIT 1));
+END $$;
+
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
 -- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
@@ -6043,6 +6065,7 @@ DECLARE
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
     unstored         integer[];
+    has_move         boolean;
     claimed          boolean[];
     i                integer;
 BEGIN
@@ -6059,6 +6082,9 @@ BEGIN
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
+    IF unstored <> all_ns THEN
+        has_move := @extschema@._inbox_any_changes_context(types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL));
+    END IF;
     IF cardinality(ordinary) < cardinality(keys) THEN
         unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
         FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
@@ -6069,6 +6095,8 @@ BEGIN
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;
+        RETURN;
+    ELSIF has_move THEN
         RETURN;
     END IF;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
@@ -6087,18 +6115,23 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[], OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
+    ordinary integer[];
+    kinds    record;
     plan     record;
     i        integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN;
+    END IF;
+    ordinary := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
     instances := CASE
         WHEN declared.name IS NULL THEN NULL
         WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
         ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
     END;
-    IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
         RETURN;
     END IF;
 
@@ -6129,15 +6162,17 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the messages that are left, in the order in which all batches lock them. If an id occurs in two contexts, the given order decides.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], keys text[], contexts text[]) RETURNS integer[]
+-- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts, the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], types text[], keys text[], contexts text[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
     rest integer[] := array_positions(results, NULL);
 BEGIN
     IF cardinality(rest) < 2 THEN
         RETURN rest;
-    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1) THEN
+    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1)
+        OR @extschema@._inbox_any_changes_context(types, keys, contexts, rest)
+    THEN
         RETURN rest;
     END IF;
     RETURN ARRAY(
@@ -6169,7 +6204,7 @@ BEGIN
         SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
     results := (@extschema@._inbox_run_batch(declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
-    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, ids, contexts) LOOP
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
         message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
         results[i] := CASE intent
             WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
@@ -6221,7 +6256,7 @@ BEGIN
         FROM @extschema@._inbox_run_batch(
             @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
     END IF;
-    rest := @extschema@._inbox_rest_of_batch(results, idempotence_ids, context_ids);
+    rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
     RETURN QUERY
         SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
         FROM (

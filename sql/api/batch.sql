@@ -55,6 +55,20 @@ BEGIN
           END);
 END $$;
 
+-- Whether one of the messages "ns" is stored in another context than it has now. Its resend can move it, which changes the results in both
+-- contexts. Only single calls in the given order get those right.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(types text[], keys text[], contexts text[], ns integer[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM unnest(ns) AS n
+        WHERE contexts[n] IS NOT NULL AND (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n]
+              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) <> contexts[n]
+            LIMIT 1));
+END $$;
+
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
 -- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
@@ -67,6 +81,7 @@ DECLARE
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
     unstored         integer[];
+    has_move         boolean;
     claimed          boolean[];
     i                integer;
 BEGIN
@@ -83,6 +98,9 @@ BEGIN
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
+    IF unstored <> all_ns THEN
+        has_move := @extschema@._inbox_any_changes_context(types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL));
+    END IF;
     IF cardinality(ordinary) < cardinality(keys) THEN
         unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
         FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
@@ -93,6 +111,8 @@ BEGIN
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;
+        RETURN;
+    ELSIF has_move THEN
         RETURN;
     END IF;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
@@ -111,18 +131,23 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[], OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    ordinary integer[] := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    kinds    record := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
+    ordinary integer[];
+    kinds    record;
     plan     record;
     i        integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN;
+    END IF;
+    ordinary := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
     instances := CASE
         WHEN declared.name IS NULL THEN NULL
         WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
         ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
     END;
-    IF current_setting('transaction_isolation') <> 'read committed' OR @extschema@._inbox_is_recording(declared) THEN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
         RETURN;
     END IF;
 
@@ -153,15 +178,17 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the messages that are left, in the order in which all batches lock them. If an id occurs in two contexts, the given order decides.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], keys text[], contexts text[]) RETURNS integer[]
+-- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts, the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], types text[], keys text[], contexts text[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
     rest integer[] := array_positions(results, NULL);
 BEGIN
     IF cardinality(rest) < 2 THEN
         RETURN rest;
-    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1) THEN
+    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1)
+        OR @extschema@._inbox_any_changes_context(types, keys, contexts, rest)
+    THEN
         RETURN rest;
     END IF;
     RETURN ARRAY(
@@ -193,7 +220,7 @@ BEGIN
         SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
     results := (@extschema@._inbox_run_batch(declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
-    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, ids, contexts) LOOP
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
         message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
         results[i] := CASE intent
             WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
@@ -245,7 +272,7 @@ BEGIN
         FROM @extschema@._inbox_run_batch(
             @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
     END IF;
-    rest := @extschema@._inbox_rest_of_batch(results, idempotence_ids, context_ids);
+    rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
     RETURN QUERY
         SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
         FROM (

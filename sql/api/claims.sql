@@ -109,8 +109,7 @@ BEGIN
         PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
     END IF;
 
-    -- Two batches cannot deadlock, because both take the messages in the same order.
-    claimed := @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(message_ids) AS id ORDER BY 1));
+    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE NOT is_latest OR EXISTS (
@@ -149,7 +148,7 @@ BEGIN
     IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
         RETURN false;
     ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN     -- it was put in the meantime
-        PERFORM @extschema@._inbox_insert_plain_claim(consumer, message_id);
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
         RETURN false;
     END IF;
     DELETE FROM @extschema@.sequenced_message m

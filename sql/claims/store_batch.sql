@@ -1,5 +1,12 @@
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
+-- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+END $$;
+
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$

@@ -118,7 +118,7 @@ impl Producer {
         }
         let (at, other) = (rng.usize(..batch.len()), rng.usize(..batch.len()));
         let old = self.sent[rng.usize(..self.sent.len())].clone();
-        match rng.u8(..20) {
+        match rng.u8(..24) {
             0..3 => batch.insert(at, old),
             3..5 => batch.insert(at, batch[other].clone()),
             5..8 => batch.swap(at, other),
@@ -130,6 +130,10 @@ impl Producer {
             16 => batch[at].context = old.context,
             17 => batch[at].context = None,
             18 => batch[at].payload = Some("changed".to_owned()),
+            19..23 => {
+                let context = batch[other].context.clone();
+                batch.insert(at, Message { context, ..old });
+            }
             _ => invalidate(rng, &mut batch[at]),
         }
     }

@@ -45,6 +45,12 @@ BEGIN;
 SELECT inbox_put_batch('ba_line', '{r1,r2,r3,r4}', '{r,r,r,r}', '{p,p,p,p}');
 SELECT ids, inbox_take_batch('ba_line', ids::text[], '{r,r}', '{p,p}') FROM unnest(ARRAY['{r2,r3}', '{r1,r3}', '{r3,r2}', '{r3,r5}', '{r4,r5}']) AS ids;
 ROLLBACK;
+-- A resend in another context frees the old one: for the messages after it, and not for those before it.
+BEGIN;
+SELECT inbox_fail('ba_line', id, inbox_sequence('ba_line', id)) FROM unnest('{z1,z2,z3}'::text[]) AS id;
+SELECT array_agg(decision) FROM inbox_receive_batch('{ba_line,ba_line}', '{before,z1}', '{z1,new1}');
+SELECT inbox_take_batch('ba_line', '{earlier,z2}', '{z2,new2}', '{p,p}'), inbox_take_batch('ba_line', '{z3,later}', '{new3,z3}', '{p,p}');
+ROLLBACK;
 SELECT name, context_id, state, next_position FROM sequence_instance WHERE name ~ '^ba_' ORDER BY 1, 2;
 SELECT name, idempotence_id, status FROM inbox_messages WHERE name ~ '^ba_' ORDER BY id;
 SELECT * FROM inbox_check();
