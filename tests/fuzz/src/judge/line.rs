@@ -111,6 +111,10 @@ impl<'a> Judge<'a> {
                 until: None,
                 was_dead: false,
             });
+            // Its type is not declared now, so a retry rejects it without an answer that says so.
+            if message.keeps_order() && self.variants.get(message.owner) == Some(&"shorter") {
+                self.end_line(&[message], event.answer);
+            }
         }
     }
 

@@ -48,7 +48,7 @@ fn is_expected(code: &str, line: &Line, lines: &[Line]) -> bool {
         "40001" => line.level != READ_COMMITTED,
         // inbox_claim() does not lock the sequence instance, and inbox_fail() after it does.
         "40P01" => {
-            have_common_batches(lines)
+            shares_a_batch(lines)
                 || has_called(
                     lines,
                     |call| matches!(call, Call::ClaimAndFail((message, _), _) if !message.is_plain()),
@@ -75,18 +75,15 @@ fn is_expected(code: &str, line: &Line, lines: &[Line]) -> bool {
     }
 }
 
-/// Whether batches of two sessions share a message. Only `inbox_claim_batch` promises not to deadlock then.
-fn have_common_batches(lines: &[Line]) -> bool {
-    let batches = || {
-        lines.iter().filter_map(|line| match line.step.call()? {
-            Call::DeliverBatch(batch, via) => Some((line.session, batch.map(|it| it.0), via)),
-            _ => None,
-        })
-    };
-    batches().any(|(session, batch, via)| {
-        !matches!(via, Via::Claim(_))
-            && batches()
-                .any(|other| other.0 != session && other.1.iter().any(|it| batch.contains(it)))
+/// Whether another session has a message of a batch. Only `inbox_claim_batch` promises not to deadlock then.
+fn shares_a_batch(lines: &[Line]) -> bool {
+    lines.iter().any(|line| match line.step.call() {
+        Some(Call::DeliverBatch(batch, via)) if !matches!(via, Via::Claim(_)) => lines
+            .iter()
+            .filter(|other| other.session != line.session)
+            .flat_map(|other| other.step.deliveries())
+            .any(|(message, _)| batch.iter().any(|it| it.0 == message)),
+        _ => false,
     })
 }
 
