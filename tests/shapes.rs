@@ -193,13 +193,18 @@ fn a_claim_table_without_its_unique_key_is_an_error() {
              ALTER TABLE sequential_inbox_idempotence DROP CONSTRAINT sequential_inbox_idempotence_pkey;
              CREATE INDEX sequential_inbox_idempotence_pkey ON sequential_inbox_idempotence (message_type, idempotence_id)"
         ));
-        for call in [
+        let mut calls = vec![
             "inbox_claim('billing', 'm')",
             "inbox_try_claim('billing', 'm')",
             "inbox_claim_batch('billing', '{m}')",
             "inbox_claim('noted', 'm', 1)",
             "inbox_receive('placed', 'm', 'c')",
-        ] {
+        ];
+        if session.value("SELECT to_regproc('inbox_put_batch') IS NOT NULL", &[]) {
+            calls.push("inbox_put_batch('billing', '{m}', NULL, '{p}')");
+            calls.push("inbox_receive_batch('{placed}', '{m}', '{c}')");
+        }
+        for call in calls {
             for level in &ISOLATION_LEVELS[..levels] {
                 session.begin(*level);
                 assert_eq!(
