@@ -186,25 +186,30 @@ fn a_claim_table_without_its_unique_key_is_an_error() {
     let [current, four, three] = each_script();
     let standalone = Database::bare();
     standalone.execute(include_str!("../client/inbox.sql"));
+    let calls = [
+        "inbox_claim('billing', 'm')",
+        "inbox_try_claim('billing', 'm')",
+        "inbox_claim_batch('billing', '{m}')",
+        "inbox_claim('noted', 'm', 1)",
+        "inbox_receive('placed', 'm', 'c')",
+    ];
+    let batches = [
+        "inbox_put_batch('billing', '{m}', NULL, '{p}')",
+        "inbox_receive_batch('{placed}', '{m}', '{c}')",
+    ];
     // With a released script, only the library notices it.
-    for (mut session, levels) in [(current, 3), (warm(&standalone), 3), (four, 1), (three, 1)] {
+    for (mut session, levels, batches) in [
+        (current, 3, &batches[..]),
+        (warm(&standalone), 3, &batches),
+        (four, 1, &[]),
+        (three, 1, &[]),
+    ] {
         session.run(&format!(
             "CREATE TABLE ledger (); {DROP_KEY};
              ALTER TABLE sequential_inbox_idempotence DROP CONSTRAINT sequential_inbox_idempotence_pkey;
              CREATE INDEX sequential_inbox_idempotence_pkey ON sequential_inbox_idempotence (message_type, idempotence_id)"
         ));
-        let mut calls = vec![
-            "inbox_claim('billing', 'm')",
-            "inbox_try_claim('billing', 'm')",
-            "inbox_claim_batch('billing', '{m}')",
-            "inbox_claim('noted', 'm', 1)",
-            "inbox_receive('placed', 'm', 'c')",
-        ];
-        if session.value("SELECT to_regproc('inbox_put_batch') IS NOT NULL", &[]) {
-            calls.push("inbox_put_batch('billing', '{m}', NULL, '{p}')");
-            calls.push("inbox_receive_batch('{placed}', '{m}', '{c}')");
-        }
-        for call in calls {
+        for call in calls.iter().chain(batches) {
             for level in &ISOLATION_LEVELS[..levels] {
                 session.begin(*level);
                 assert_eq!(

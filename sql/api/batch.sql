@@ -55,8 +55,8 @@ BEGIN
           END);
 END $$;
 
--- Whether one of the messages "ns" is stored in another context than it has now. Its resend can move it, which changes the results in both
--- contexts. Only single calls in the given order get those right.
+-- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored message, which affects
+-- the other messages of both contexts. The batch must then run as single calls, in the given order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(types text[], keys text[], contexts text[], ns integer[]) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -81,7 +81,6 @@ DECLARE
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
     unstored         integer[];
-    has_move         boolean;
     claimed          boolean[];
     i                integer;
 BEGIN
@@ -98,23 +97,20 @@ BEGIN
         SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
-    IF unstored <> all_ns THEN
-        has_move := @extschema@._inbox_any_changes_context(types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL));
-    END IF;
     IF cardinality(ordinary) < cardinality(keys) THEN
         unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
-        FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
-            records[i] := NULL;
-        END LOOP;
     END IF;
     claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
     unknown := array_positions(claimed, false);
     IF unknown = all_ns THEN
         fresh := all_ns;
         RETURN;
-    ELSIF has_move THEN
+    ELSIF @extschema@._inbox_any_changes_context(types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL)) THEN
         RETURN;
     END IF;
+    FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
+        records[i] := NULL;
+    END LOOP;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
         array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
     INTO stored, fresh, duplicates

@@ -111,7 +111,8 @@ impl<'a> Judge<'a> {
                 until: None,
                 was_dead: false,
             });
-            // Its type is not declared now, so a retry rejects it without an answer that says so.
+            // The "shorter" declaration lacks this type. A retry then rejects the message, which
+            // loses its place, and the answer does not show that.
             if message.keeps_order() && self.variants.get(message.owner) == Some(&"shorter") {
                 self.end_line(&[message], event.answer);
             }
