@@ -3,7 +3,7 @@
 # invalid access with the extension in its stack.
 #
 # Errors in Postgres itself do not count, because a normal build has some that are harmless. Leaks are not checked here:
-# tests/operation/memory.rs watches how much memory a session takes.
+# tests/suite/operation/memory.rs watches how much memory a session takes.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"

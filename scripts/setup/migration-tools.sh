@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Django, Alembic, knex and PGlite for tests/install.
+# Installs Django, Alembic, knex and PGlite for tests/suite/install.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -11,6 +11,6 @@ need_npm
 mkdir -p "$target/migration-tools"
 cd "$target/migration-tools" || exit
 ln -sfn "$venv" python
-cp "$root/tests/install/package.json" .
+cp "$root/tests/suite/install/package.json" .
 cmp -s package.json installed.json || npm install --loglevel=error --no-audit --no-fund
 cp package.json installed.json

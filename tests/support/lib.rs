@@ -31,10 +31,16 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// The database that is copied for each test.
 const TEMPLATE: &str = "inbox_template";
 
-/// Returns the server of this test program. The first call starts it.
+/// Returns the server of this test program. The first call starts it, and creates
+/// [`filled::CONSUMER_ROLE`].
 pub fn cluster() -> &'static Cluster {
     static CLUSTER: OnceLock<Cluster> = OnceLock::new();
-    CLUSTER.get_or_init(start_cluster)
+    CLUSTER.get_or_init(|| {
+        let cluster = start_cluster();
+        let create = format!("CREATE ROLE {} LOGIN", filled::CONSUMER_ROLE);
+        cluster.sql("postgres", &create).expect(&create);
+        cluster
+    })
 }
 
 /// Starts another server, for tests that stop it. The variable `INBOX_SQL` names a file that is

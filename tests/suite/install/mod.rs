@@ -1,0 +1,9 @@
+//! The inbox in a real project: roles, dumps, default privileges, migration tools and tests.
+
+mod lists;
+mod reset;
+mod rights;
+mod schemas;
+mod settings;
+mod support;
+mod tools;

@@ -1,0 +1,117 @@
+//! One session claims messages again and again while another one changes their rows. A look-up that
+//! misses a row for a moment would let a message through.
+
+use std::thread;
+
+use inbox_test_support::{Database, inbox::Session, retention::rotate};
+
+/// Runs both statements at the same time, and returns the ledger after that.
+fn race(database: &Database, [one, other]: [&str; 2]) -> Vec<String> {
+    let [mut consumer, mut operator] = [(); 2].map(|()| Session::new(database));
+    thread::scope(|scope| {
+        scope.spawn(|| operator.run(other));
+        consumer.run(one);
+    });
+    database.ledger()
+}
+
+/// Claims that exist were granted again while somebody annotated them.
+#[test]
+fn a_claim_is_a_duplicate_while_its_attributes_change() {
+    let database = Database::new();
+    let mut session = Session::new(&database);
+    session.run("SELECT inbox_claim('billing', 'm' || i) FROM generate_series(1, 400) i");
+    rotate(&mut session);
+
+    let claim = "DO $$ BEGIN
+        FOR i IN 1 .. 40000 LOOP
+            IF inbox_claim('billing', 'm' || i % 3 + 1) THEN
+                INSERT INTO ledger VALUES ('granted');
+            END IF;
+            COMMIT;
+        END LOOP;
+        INSERT INTO ledger VALUES ('done');
+    END $$";
+    // The new version of the row often needs another page.
+    let annotate = "DO $$ BEGIN
+        WHILE NOT EXISTS (SELECT FROM ledger WHERE entry = 'done') LOOP
+            FOR i IN 1 .. 3 LOOP
+                PERFORM inbox_annotate('billing', 'm' || i, jsonb_build_object('note', repeat(md5(random()::text), 20)));
+                COMMIT;
+            END LOOP;
+        END LOOP;
+    END $$";
+    assert_eq!(race(&database, [claim, annotate]), ["done"]);
+}
+
+/// A resend won its claim while an operator retried the failed message. The failure stayed, and the
+/// message was handed out again when its claim had expired.
+#[test]
+fn a_claim_resolves_a_failure_while_it_is_retried() {
+    let database = Database::new();
+    database.execute(
+        "SELECT inbox_fail('billing', 'm' || i, payload => 'p') FROM generate_series(1, 3000) i",
+    );
+
+    let claim = "DO $$ BEGIN
+        FOR i IN 1 .. 3000 LOOP
+            PERFORM inbox_claim('billing', 'm' || i);
+            COMMIT;
+        END LOOP;
+        INSERT INTO ledger SELECT idempotence_id FROM sequenced_message;
+    END $$";
+    // Retries each message until it is claimed.
+    let retry = "DO $$ DECLARE message bigint; BEGIN
+        FOR message IN SELECT id FROM sequenced_message ORDER BY id LOOP
+            WHILE inbox_retry(message) AND NOT EXISTS (SELECT FROM ledger) LOOP
+                COMMIT;
+            END LOOP;
+            COMMIT;
+        END LOOP;
+    END $$";
+    assert!(race(&database, [claim, retry]).is_empty());
+}
+
+/// The message type decides where a claim lives, even if the stream has no row for its type.
+#[test]
+fn a_claim_of_a_stream_is_found_with_the_instance_of_another_sequence() {
+    let mut session = Session::new(&Database::new());
+    session.run(
+        "SELECT inbox_declare_sequence('order'), inbox_declare_sequence('account', ordering => 'position');
+         SELECT inbox_receive('account', 'm', 'c', \"position\" => 1)",
+    );
+    let claim = "SELECT inbox_claim('account', 'm', inbox_sequence('order', 'c'))";
+    assert!(!session.value::<bool>(claim, &[]));
+}
+
+/// The commit of an UPDATE does not change the page by which the library caches the setting.
+#[test]
+fn a_position_stream_sees_each_change_of_claim_retention() {
+    let database = Database::new();
+    let [mut consumer, mut operator] = [(); 2].map(|()| Session::new(&database));
+    operator.run(r#"SELECT inbox_declare_sequence('s', '10 days', '[{"type": "t"}]', ordering => 'position')"#);
+    let set = |days| {
+        format!("UPDATE inbox_setting SET value = '{days} days' WHERE name = 'claim_retention'")
+    };
+    let steps = [
+        ("BEGIN", false),
+        (&set(1), false),
+        ("COMMIT", true),
+        (&set(20), false),
+        (&set(2), true),
+    ];
+    for ((step, outlives_ring), n) in steps.into_iter().zip(1..) {
+        operator.run(step);
+        consumer.run(&format!(
+            "SELECT inbox_receive('t', '{n}', 'c', \"position\" => {n})"
+        ));
+        let has_row = format!(
+            "SELECT count(*) = 1 FROM sequential_inbox_idempotence WHERE idempotence_id = '{n}'"
+        );
+        assert_eq!(
+            consumer.value::<bool>(&has_row, &[]),
+            outlives_ring,
+            "{step}"
+        );
+    }
+}

@@ -1,0 +1,25 @@
+//! The tests that need nothing but PostgreSQL, as one program. `-- upgrade::` selects a module.
+//!
+//! Most tests share a server, and with it the roles and the transaction ids.
+
+// A test fails by panicking, and so do its helpers.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod batches;
+mod faults;
+mod install;
+mod layers;
+mod limits;
+mod lookups;
+mod metrics;
+mod operation;
+mod order;
+mod packaging;
+mod packing;
+mod promises;
+mod retention;
+mod shapes;
+mod statistics;
+mod streams;
+mod upgrade;
+mod worker;

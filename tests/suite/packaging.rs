@@ -1,0 +1,98 @@
+//! META.json, Cargo.toml, the control file, the changelog and the licences agree.
+
+use std::{fs, path::Path, process::Command};
+
+use serde_json::{Value, json};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+fn read(path: &str) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+#[test]
+fn meta_json_describes_this_version() {
+    let meta: Value = serde_json::from_str(&read("META.json")).unwrap();
+    let extension = &meta["provides"]["sequential_inbox"];
+    assert_eq!([&meta["version"], &extension["version"]], [VERSION; 2]);
+    for file in ["file", "docfile"] {
+        read(extension[file].as_str().unwrap());
+    }
+    assert_eq!(env!("CARGO_PKG_LICENSE"), "MIT OR Apache-2.0");
+    assert_eq!(meta["license"], json!(["mit", "apache_2_0"]));
+}
+
+#[test]
+fn every_package_has_this_version_and_its_licences() {
+    assert!(read("sequential_inbox.control").contains("default_version = '@CARGO_VERSION@'"));
+    let changelog = read("CHANGELOG.md");
+    let newest = changelog
+        .split("\n## [")
+        .skip(1)
+        .find(|section| !section.starts_with("Unreleased"));
+    assert!(newest.is_some_and(|section| section.starts_with(&format!("{VERSION}]"))));
+    for licence in ["LICENSE-MIT", "LICENSE-APACHE"] {
+        assert_eq!(read(licence), read(&format!("client/{licence}")));
+    }
+    assert!(read("packaging/debian/copyright").contains("License: Expat or Apache-2.0"));
+}
+
+/// Cargo ignores a file that neither the manifest nor a `mod` line lists.
+#[test]
+fn cargo_runs_every_test_in_this_folder() {
+    let manifest = read("tests/Cargo.toml");
+    for entry in fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        assert!(
+            !name.ends_with(".rs") || manifest.contains(&format!("path = \"{name}\"")),
+            "{name}"
+        );
+    }
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/suite")).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        let is_listed = include_str!("main.rs").contains(&format!("mod {name};"));
+        assert!(is_listed || name == "main", "{name}");
+    }
+}
+
+#[test]
+fn make_check_citus_says_what_is_missing() {
+    for (pg_config, message) in [
+        ("", "set CITUS_PG_CONFIG"),
+        ("/no/pg_config", "there is no program /no/pg_config"),
+        ("true", "of true has no Citus"),
+    ] {
+        let mut make = Command::new("make");
+        make.args(["--directory", "..", "check-citus"]);
+        let output = make.env("CITUS_PG_CONFIG", pg_config).output().unwrap();
+        assert!(!output.status.success());
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert!(errors.contains(message), "{errors}");
+    }
+}
+
+/// Every script, and so `make install`, gets its Postgres from `common.sh`.
+#[test]
+fn the_installed_postgres_is_the_default() {
+    let server = Path::new(env!("CARGO_TARGET_TMPDIR")).join("postgres-17");
+    let mock = r#"mkdir -p "$1" && cd "$1"
+        printf '#!/bin/sh\n[ $1 = --bindir ] && dirname "$0" || echo PostgreSQL 17.2\n' >pg_config
+        touch postgres && chmod +x pg_config postgres"#;
+    let shell = |script: &str| {
+        let mut bash = Command::new("bash");
+        bash.args(["-ec", script, "bash"]).arg(&server);
+        let output = bash
+            .env_remove("PG")
+            .env_remove("PG_CONFIG")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    shell(mock);
+    let chosen = "PATH=$1:$PATH; . ../scripts/lib/common.sh; echo $PG";
+    assert_eq!(shell(chosen), "17\n");
+    assert_eq!(shell(&format!("PG=16; {chosen}")), "16\n");
+}
