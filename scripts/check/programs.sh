@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the unchanged example programs of version 0.3.0. Each must write the expected ledger, and a replay must not change it.
+# Runs the unchanged example programs of versions 0.3.0 and 0.5.0. Each must write the expected ledger.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -8,28 +8,35 @@
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
-programs=tests/programs/0.3.0
-rust_program=$(sed -n 's/^name = "\(.*\)"/\1/p' "$programs/rust/Cargo.toml")
-cargo build --quiet "${other_crates[@]}" --bin "$rust_program"
+cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0
 install_python_libraries
-cd "$programs"
-
+inbox_sql=$PWD/client/inbox.sql
+log=$EXAMPLES_BUILD/program.log
 database=programs_$$
-drop_database() { on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null; }
-trap drop_database EXIT
+running=
+
+create_database() { on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"; }
+
+clean_up() {
+    if [ -n "$running" ]; then kill "$running" 2>/dev/null || true; fi
+    running=
+    on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null
+}
+trap clean_up EXIT
 
 # consume COMMAND…: prints the program's outcomes, and its log only if it fails.
 consume() {
-    local log=$EXAMPLES_BUILD/program.log
     PGUSER=inbox_example PGDATABASE=$database PGCLIENTENCODING=UTF8 timeout 120 "$@" 2>"$log" || fail "$(tail -n 20 "$log")"
 }
 
 ledger() { on_database "$database" --no-align --command='SELECT * FROM ledger ORDER BY entry'; }
 
-# check NAME COMMAND…
-check() {
+value() { on_database "$database" --no-align --tuples-only --command="$1"; }
+
+# check_0_3 NAME COMMAND…: a replay must not change the ledger.
+check_0_3() {
     local outcomes before
-    on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
+    create_database
     on_database "$database" --output=/dev/null --command='CREATE EXTENSION sequential_inbox' --file=setup.sql --file=faults.sql
     outcomes=$(consume "${@:2}")
     { sort <<<"$outcomes" && on_database "$database" --file=ledger.sql; } | diff expected.txt -
@@ -38,9 +45,35 @@ check() {
     outcomes=$(consume "${@:2}")
     ledger | diff <(say "$before") -
     if grep -q '^applied' <<<"$outcomes"; then fail "$1 applied a message again: $outcomes"; fi
-    drop_database
-    say "ok $1"
+    clean_up
+    say "ok 0.3.0 $1"
 }
 
-check rust "$target/debug/$rust_program" stream.csv "host=$PGHOST port=$PGPORT user=inbox_example dbname=$database"
-check python "$venv/bin/python" python/consumer.py stream.csv
+# check_0_5 NAME INSTALL COMMAND…: the first handler fails, so its successor must wait for the retry. INSTALL is an
+# option of psql. These programs run until they are stopped.
+check_0_5() {
+    create_database
+    on_database "$database" --output=/dev/null --command='CREATE SCHEMA inbox; SET search_path = inbox' "$2" \
+        --command='RESET search_path' --file=setup.sql --command='ALTER TABLE ledger ADD CHECK (entry > 1)'
+    DATABASE_URL="host=$PGHOST port=$PGPORT user=$PGUSER dbname=$database" timeout 120 "${@:3}" &>"$log" &
+    running=$!
+    until [ "$(grep -c '^acknowledge' "$log")" = 3 ] && [ "$(value 'SELECT count(*) FROM inbox.inbox_messages')" = 0 ]; do
+        kill -0 "$running" 2>/dev/null || fail "$1 has ended: $(tail -n 20 "$log")"
+        value "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE next_attempt_at > now() AND state = 'FAILED'"
+        sleep 0.2
+    done
+    value "SELECT message_id, context, convert_from(payload, 'UTF8') FROM ledger ORDER BY entry" |
+        diff <(printf '%s|order-4711|{}\n' evt-1 evt-2) -
+    clean_up
+    say "ok 0.5.0 $1"
+}
+
+cd tests/programs/0.3.0
+check_0_3 rust "$target/debug/program-for-0-3-0" stream.csv "host=$PGHOST port=$PGPORT user=inbox_example dbname=$database"
+check_0_3 python "$venv/bin/python" python/consumer.py stream.csv
+
+cd ../0.5.0
+for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+    check_0_5 "rust, ${install##*[ /]}" "$install" "$target/debug/program-for-0-5-0"
+    check_0_5 "python, ${install##*[ /]}" "$install" "$venv/bin/python" -B python/run.py
+done
