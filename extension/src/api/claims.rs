@@ -1,4 +1,4 @@
-//! `inbox_claim` and its variants. `sql/api/claims.sql` has the same steps in SQL.
+//! `inbox_claim` and its variants. `sql/lower/claims.sql` has the same steps in SQL.
 
 use std::time::Duration;
 

@@ -1,6 +1,28 @@
 -- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone decides who runs a
 -- message. The "head" of a context is its first READY message, and a context is leased as long as its head is.
 
+-- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF consumers IS NOT NULL THEN
+        RETURN ARRAY(
+            SELECT unnest(consumers)
+            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+            UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
+                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
+    END IF;
+    RETURN ARRAY(
+        WITH RECURSIVE type (name) AS (
+            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL ORDER BY 1, m.next_attempt_at LIMIT 1)
+            UNION ALL
+            SELECT (
+                SELECT m.message_type FROM @extschema@.sequenced_message m
+                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
+            FROM type t WHERE t.name IS NOT NULL)
+        SELECT t.name FROM type t);
+END $$;
+
 -- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has seen.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],

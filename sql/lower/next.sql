@@ -30,28 +30,6 @@ BEGIN
     RETURN @extschema@._inbox_hand_out(NULL, NULL, message.id, true);
 END $$;
 
--- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF consumers IS NOT NULL THEN
-        RETURN ARRAY(
-            SELECT unnest(consumers)
-            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-            UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
-                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
-    END IF;
-    RETURN ARRAY(
-        WITH RECURSIVE type (name) AS (
-            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL ORDER BY 1, m.next_attempt_at LIMIT 1)
-            UNION ALL
-            SELECT (
-                SELECT m.message_type FROM @extschema@.sequenced_message m
-                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
-            FROM type t WHERE t.name IS NOT NULL)
-        SELECT t.name FROM type t);
-END $$;
-
 -- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction. If there is
 -- nothing to hand out, the block is rolled back, so that no lock remains while the message of another instance is processed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint) RETURNS @extschema@.sequenced_message

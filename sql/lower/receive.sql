@@ -78,3 +78,34 @@ BEGIN
     END IF;
     decision := @extschema@._inbox_count('sequence', message_type, verdict.decision);
 END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
+    message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
+    message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
+RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    size      integer := @extschema@._inbox_check_batch(idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
+    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances bigint[];
+    sequences text[];
+    rest      integer[];
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type) FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
+    IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        SELECT b.results, b.instances INTO results, instances
+        FROM @extschema@._inbox_run_batch(
+            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
+    END IF;
+    rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
+    RETURN QUERY
+        SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
+        FROM (
+            SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
+                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n], positions[n]) AS r
+            UNION ALL
+            SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
+        ORDER BY a.n;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS 'does inbox_receive() for many messages; returns one row for each id, in the same order';
