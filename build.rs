@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=sql");
     println!("cargo:rerun-if-changed=scripts/assemble.sh");
+    println!("cargo:rerun-if-changed=scripts/internals.awk");
     let script = Command::new("scripts/assemble.sh")
         .arg("sql/extension/installer.sql")
         .output()?;

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Prints an install script. A line `@include FILE` stands for that file, and a .list for the files that it names.
+# `@internals` stands for the signatures of the internal functions.
 #
 #     scripts/assemble.sh sql/extension/installer.sql      the script of the extension
 #     scripts/assemble.sh sql/standalone/installer.sql     client/inbox.sql
@@ -12,6 +13,9 @@ assemble() {
     while IFS= read -r line || [ -n "$line" ]; do
         if [[ $1 == *.list || $line == '@include '* ]]; then
             assemble "${line#@include }"
+        elif [ "$line" = @internals ]; then
+            # shellcheck disable=SC2046 # the lists have no spaces
+            awk -f scripts/internals.awk "$1" $(sort -u sql/extension.list sql/standalone.list)
         else
             printf '%s\n' "$line"
         fi

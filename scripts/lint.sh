@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks that need no server. Warnings are errors.
 #
-#     scripts/lint.sh format    format of the Rust code
+#     scripts/lint.sh format    format of the Rust code, and width of the SQL
 #     scripts/lint.sh clippy    compiler and clippy
 #     scripts/lint.sh doc       documentation of the Rust code
 #     scripts/lint.sh scripts   shell, Python, TypeScript, JavaScript and Java, with their types
@@ -13,6 +13,8 @@ load_setup
 case ${1:-} in
 format)
     cargo fmt --all --check
+    ! grep -rnE '^.{121}' --include='*.sql' --exclude-dir=released sql client/inbox.sql ||
+        fail "these lines of SQL are wider than 120 columns"
     ;;
 clippy)
     cargo clippy "${extension_crate[@]}" --all-targets -- -D warnings

@@ -1,7 +1,7 @@
 -- Finds stored state that contradicts itself.
 
--- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that are
--- processed in the meantime.
+-- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
+-- are processed in the meantime.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_suspects()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
 LANGUAGE plpgsql AS $$
@@ -23,18 +23,22 @@ BEGIN
               AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
             OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
         CROSS JOIN LATERAL (VALUES
-            (m.state = 'FAILED' AND (c.kind IS NOT NULL OR has_runs AND EXISTS (SELECT FROM @extschema@._inbox_packed_claims(m.message_type, m.idempotence_id) AS k
+            (m.state = 'FAILED'
+                AND (c.kind IS NOT NULL OR has_runs
+                    AND EXISTS (SELECT FROM @extschema@._inbox_packed_claims(m.message_type, m.idempotence_id) AS k
                 WHERE (k.kind = 'consumer') = (i.id IS NULL))),
                 'failed, but claimed'),
             -- A claim in the ring can expire while its message is stored.
-            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
+            (m.state <> 'FAILED' AND c.kind IS NULL AND (
+                i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
                 m.state || ' without a claim'),
             (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
             (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
-            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL, m.state || ', but inbox_next() cannot find it')
+            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL,
+                m.state || ', but inbox_next() cannot find it')
         ) AS p (is_true, problem)
         WHERE p.is_true;
     FOR instance IN
@@ -47,7 +51,8 @@ BEGIN
             SELECT @extschema@._inbox_overdue_reason(declared), m.message_type, m.idempotence_id, m.sequence_instance_id
             FROM @extschema@.sequenced_message m WHERE m.id = ANY (overdue) AND m.state = 'WAITING';
     END LOOP;
-    RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint FROM @extschema@._inbox_ring_problems() AS p;
+    RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint
+        FROM @extschema@._inbox_ring_problems() AS p;
 END $$;
 
 -- Each statement has its own snapshot, because the function is volatile.
@@ -62,4 +67,5 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_check IS
-    'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the tables';
+    'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the '
+    'tables';

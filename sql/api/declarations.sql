@@ -1,4 +1,5 @@
 -- Declaring and dropping sequences.
+-- Access: operator.
 
 -- A transaction with an older snapshot would overlook the newest instances and messages of a sequence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
@@ -11,9 +12,10 @@ BEGIN
     END IF;
 END $$;
 
--- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes: another
--- service may have declared them.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(known @extschema@.sequence_type, declared @extschema@.sequence_type)
+-- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes:
+-- another service may have declared them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -27,7 +29,8 @@ BEGIN
     THEN
         RAISE object_in_use USING
             MESSAGE = format(
-                'the ordering of sequence "%s" cannot change while it has instances', @extschema@._inbox_shorten(declared.name)),
+                'the ordering of sequence "%s" cannot change while it has instances',
+                @extschema@._inbox_shorten(declared.name)),
             HINT = 'Declare a sequence with another name.';
     END IF;
 
@@ -47,7 +50,8 @@ BEGIN
     LIMIT 1;
     IF FOUND THEN
         RAISE object_in_use USING
-            MESSAGE = format('message type "%s" still has unfinished messages', @extschema@._inbox_shorten(unfinished.type)),
+            MESSAGE = format(
+                'message type "%s" still has unfinished messages', @extschema@._inbox_shorten(unfinished.type)),
             DETAIL = format('One of them is message %s.', unfinished.id),
             HINT = 'Wait until they are processed, or end them with inbox_skip().';
     ELSIF removed <> '{}' THEN
@@ -90,7 +94,8 @@ BEGIN
             format('on_failure is not valid: "%s"', @extschema@._inbox_shorten(on_failure)),
             'Successors of a failed message wait for it, or they do not.', 'Use ''block'' or ''skip''.');
     ELSIF jsonb_typeof(messages) <> 'array' THEN
-        PERFORM @extschema@._inbox_raise_bad_messages(format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
     END IF;
 
     unused := concat_ws(', ',
@@ -100,20 +105,23 @@ BEGIN
          WHERE ordering <> 'conditions' AND element -> 'releaseCondition' <> 'null' LIMIT 1));
     IF unused <> '' THEN
         RAISE WARNING USING
-            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s', @extschema@._inbox_shorten(sequence_name), unused),
+            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
+                @extschema@._inbox_shorten(sequence_name), unused),
             HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
     END IF;
 END $$;
 
--- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known" is NULL for a new
--- sequence, which may have been a plain consumer so far.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type) RETURNS void
+-- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known"
+-- is NULL for a new sequence, which may have been a plain consumer so far.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     had_no_types boolean := CASE
         WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
         WHEN @extschema@._inbox_has_claims(sequence, false) THEN true
-        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
+        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
     END;
     used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
     type         text;
@@ -122,7 +130,8 @@ BEGIN
         SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
         UNION SELECT sequence WHERE had_no_types
         UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL
+              AND m.sequence_instance_id IS NOT NULL
     LOOP
         INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
         VALUES (sequence, type, had_no_types AND type = sequence, used_ring)
@@ -137,10 +146,13 @@ LANGUAGE plpgsql AS $$
 DECLARE
     former text[] := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
 BEGIN
-    RETURN EXISTS (SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(@extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
+    RETURN EXISTS (SELECT FROM unnest(types) AS t
+        WHERE @extschema@._inbox_has_claims(
+            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -179,7 +191,8 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
-    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]', ordering text DEFAULT 'conditions',
+    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
+    ordering text DEFAULT 'conditions',
     on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
 RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -190,7 +203,8 @@ DECLARE
     types    @extschema@.sequence_message_type[];
     instance @extschema@.sequence_instance;
 BEGIN
-    PERFORM @extschema@._inbox_check_declaration(sequence_name, retention, messages, ordering, on_failure, expiry_grace);
+    PERFORM @extschema@._inbox_check_declaration(
+        sequence_name, retention, messages, ordering, on_failure, expiry_grace);
     IF ordering = 'arrival' AND messages = '[]' THEN
         messages := jsonb_build_array(jsonb_build_object('type', sequence_name));
     END IF;
@@ -203,7 +217,8 @@ BEGIN
                OR ordering = 'conditions' AND NOT element @> '{"optional": true}'),
         ARRAY(
             SELECT f.name FROM @extschema@._inbox_flags() AS f
-            WHERE f.is_option AND f.ordering = ordering AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
+            WHERE f.is_option AND f.ordering = ordering
+              AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
         known.was_stream);
     -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
     IF known = declared THEN
@@ -213,11 +228,12 @@ BEGIN
     END IF;
     types := @extschema@._inbox_read_types(sequence_name, messages);
 
-    -- All checks that can take long come before this lock. It waits for the transactions that use the old declaration, and makes new
-    -- ones wait until they can see the new one: see _inbox_lock_declarations().
+    -- All checks that can take long come before this lock. It waits for the transactions that use the old declaration,
+    -- and makes new ones wait until they can see the new one: see _inbox_lock_declarations().
     LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
     known := @extschema@._inbox_declaration(sequence_name);     -- may have changed since
-    PERFORM @extschema@._inbox_refuse_to_strand(known, declared), @extschema@._inbox_remember_types(sequence_name, known);
+    PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
+    PERFORM @extschema@._inbox_remember_types(sequence_name, known);
     declared.declared_at := clock_timestamp();
     declared.was_stream := ordering = 'conditions' AND @extschema@._inbox_was_stream(types);
     PERFORM @extschema@._inbox_write_declaration(known, declared, types);
@@ -225,7 +241,8 @@ BEGIN
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i
         WHERE i.name = sequence_name AND EXISTS (
-            SELECT FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
             OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
     LOOP
         PERFORM @extschema@._inbox_reconsider(declared, instance);

@@ -1,11 +1,13 @@
 -- Housekeeping: ends and deletes sequence instances, deletes dead letters, and rotates and packs the ring.
+-- Access: operator.
 
--- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims into a table that
--- it takes for sealed.
+-- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims
+-- into a table that it takes for sealed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_replica() RETURNS boolean
 LANGUAGE sql AS $$
     SELECT pg_is_in_recovery() OR EXISTS (
-        SELECT FROM pg_subscription_rel s WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
+        SELECT FROM pg_subscription_rel s
+        WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_note_housekeeping(failures integer, holders text[]) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -14,7 +16,8 @@ DECLARE
 BEGIN
     DELETE FROM @extschema@.inbox_housekeeping_status s
     WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
-    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders) VALUES (now, failures, holders)
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
+    VALUES (now, failures, holders)
     ON CONFLICT DO NOTHING;
 END $$;
 
@@ -43,10 +46,12 @@ BEGIN
     FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
     failures := coalesce(failures, 0);
 
-    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a claim.
+    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a
+    -- claim.
     waits_long := failures > 0 AND @extschema@._inbox_gate_adapts();
     IF waits_long THEN
-        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+        SELECT e.* INTO failures, holders, rotated, has_locked
+        FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
     IF NOT has_locked THEN
         SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
@@ -54,7 +59,8 @@ BEGIN
         more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
     END IF;
     IF NOT waits_long THEN
-        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+        SELECT e.* INTO failures, holders, rotated, has_locked
+        FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
 
     -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
@@ -67,7 +73,8 @@ BEGIN
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
-    'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each call';
+    'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each '
+    'call';
 
 -- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz

@@ -1,21 +1,27 @@
 -- Reads and checks the argument "messages" of a declaration.
+-- Access: operator.
 
--- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is complete are options.
+-- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is
+-- complete are options.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_flags() RETURNS TABLE (name text, ordering text, is_option boolean)
 LANGUAGE sql IMMUTABLE AS $$
-VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true), ('keepOrder', 'conditions', true)
+VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true),
+    ('keepOrder', 'conditions', true)
 $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_strings(document jsonb) RETURNS bigint
-LANGUAGE sql IMMUTABLE RETURN (SELECT count(*) FROM jsonb_path_query(document, 'strict $.**.type()') AS t WHERE t = '"string"');
+LANGUAGE sql IMMUTABLE
+    RETURN (SELECT count(*) FROM jsonb_path_query(document, 'strict $.**.type()') AS t WHERE t = '"string"');
 
 -- Raises an error about the argument "messages".
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_bad_messages(detail text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM @extschema@._inbox_raise_invalid(
         'messages is not a valid array of message types', detail,
-        'Pass for example [{"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": "order.placed"}}].');
+        'Pass for example [{"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": '
+        '"order.placed"}}].');
 END $$;
 
 -- Checks a release condition and returns the message types that it names.
@@ -38,7 +44,8 @@ BEGIN
         END LOOP;
     ELSE
         PERFORM @extschema@._inbox_raise_invalid(
-            format('the release condition of "%s" is not valid: %s', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(condition::text)),
+            format('the release condition of "%s" is not valid: %s', @extschema@._inbox_shorten(type),
+                @extschema@._inbox_shorten(condition::text)),
             'A condition is {"predecessor": type}, {"and": [condition, ...]} or {"or": [condition, ...]}.',
             'Name at least one predecessor, or leave releaseCondition out.');
     END IF;
@@ -46,7 +53,8 @@ BEGIN
 END $$;
 
 -- Checks one element of "messages", and returns the row that declares it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_type(sequence text, message jsonb) RETURNS @extschema@.sequence_message_type
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_type(sequence text, message jsonb)
+RETURNS @extschema@.sequence_message_type
 LANGUAGE plpgsql AS $$
 DECLARE
     type      text := message ->> 'type';
@@ -55,26 +63,32 @@ DECLARE
     unknown   text;
 BEGIN
     IF jsonb_typeof(message) <> 'object' THEN
-        PERFORM @extschema@._inbox_raise_bad_messages(format('This element is not an object: %s', @extschema@._inbox_shorten(message::text)));
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('This element is not an object: %s', @extschema@._inbox_shorten(message::text)));
     END IF;
     SELECT field INTO unknown
     FROM jsonb_object_keys(message) AS field
-    WHERE field NOT IN ('type', 'releaseCondition') AND field NOT IN (SELECT f.name FROM @extschema@._inbox_flags() AS f);
+    WHERE field NOT IN ('type', 'releaseCondition')
+      AND field NOT IN (SELECT f.name FROM @extschema@._inbox_flags() AS f);
     IF FOUND THEN
-        PERFORM @extschema@._inbox_raise_bad_messages(format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
     ELSIF jsonb_typeof(message -> 'type') IS DISTINCT FROM 'string'
         OR EXISTS (SELECT FROM @extschema@._inbox_flags() AS f WHERE jsonb_typeof(message -> f.name) <> 'boolean')
     THEN
         PERFORM @extschema@._inbox_raise_bad_messages(
-            format('"type" must be a string, and each option a boolean: %s', @extschema@._inbox_shorten(message::text)));
+            format('"type" must be a string, and each option a boolean: %s',
+                @extschema@._inbox_shorten(message::text)));
     END IF;
     PERFORM @extschema@._inbox_check_text('type', type, 512);
     IF condition IS NOT NULL THEN
         -- Each message that is received evaluates the conditions that name its type.
-        PERFORM @extschema@._inbox_check_limit('releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
+        PERFORM @extschema@._inbox_check_limit(
+            'releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
         -- Each type once, in the order in which the condition names them.
         types := ARRAY(
-            SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY AS p (type, place)
+            SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY
+                AS p (type, place)
             GROUP BY p.type ORDER BY min(p.place));
     END IF;
     RETURN ROW(type, sequence, condition, types);
@@ -94,7 +108,8 @@ DECLARE
     successor  integer;
     path       text;
 BEGIN
-    SELECT t.message_type AS type INTO wrong FROM unnest(types) AS t GROUP BY t.message_type HAVING count(*) > 1 LIMIT 1;
+    SELECT t.message_type AS type INTO wrong FROM unnest(types) AS t GROUP BY t.message_type HAVING count(*) > 1
+    LIMIT 1;
     IF FOUND THEN
         PERFORM @extschema@._inbox_raise_bad_messages(
             format('Message type "%s" is declared twice.', @extschema@._inbox_shorten(wrong.type)));
@@ -115,7 +130,8 @@ BEGIN
         SELECT t.message_type AS name, t.predecessors, t.place
         FROM unnest(types) WITH ORDINALITY AS t (message_type, sequence_name, release_condition, predecessors, place))
     SELECT array_agg(t.name ORDER BY t.place), array_agg(cardinality(t.predecessors) ORDER BY t.place),
-        array_agg(coalesce(s.places, '{}') ORDER BY t.place), array_agg(t.place ORDER BY t.place) FILTER (WHERE t.predecessors = '{}')
+        array_agg(coalesce(s.places, '{}') ORDER BY t.place),
+        array_agg(t.place ORDER BY t.place) FILTER (WHERE t.predecessors = '{}')
     INTO names, blocked, successors, free
     FROM type t
     LEFT JOIN (
@@ -155,7 +171,8 @@ BEGIN
         path := path || ' waits for ' || names[successor];
         EXIT WHEN successor = place OR length(path) > 2000;
     END LOOP;
-    PERFORM @extschema@._inbox_raise_invalid('the release conditions form a cycle', path, 'Remove one of these predecessors.');
+    PERFORM @extschema@._inbox_raise_invalid(
+        'the release conditions form a cycle', path, 'Remove one of these predecessors.');
 END $$;
 
 -- Checks the element "messages" of a declaration, and returns the rows that declare its types.
@@ -169,7 +186,8 @@ BEGIN
     PERFORM @extschema@._inbox_check_limit('messages',
         @extschema@._inbox_count_strings(jsonb_path_query_array(messages, '$[*].releaseCondition')), 10000,
         'predecessors in all release conditions');
-    IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN     -- an object and an array for each condition
+    -- An object and an array for each condition.
+    IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN
         PERFORM @extschema@._inbox_check_limit('messages', 101, 100, 'levels');
     END IF;
     types := ARRAY(

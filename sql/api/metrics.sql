@@ -1,8 +1,11 @@
 -- Metrics for exporters, one row for each sample. Each source of samples has a function. That of the library is in
 -- extension/metrics.sql, with a twin in standalone/metrics.sql.
+-- Access: monitor.
 
--- Reads all stored messages once. A leased message counts as ready or waiting, but not towards the ages: a worker has fetched it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+-- Reads all stored messages once. A leased message counts as ready or waiting, but not towards the ages: a worker has
+-- fetched it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
@@ -12,7 +15,8 @@ BEGIN
             FROM @extschema@.inbox_messages m
             GROUP BY 1, 2, 3, 4
             UNION ALL
-            -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own name.
+            -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
+            -- name.
             SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL
             FROM @extschema@.sequence_type s
             LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
@@ -36,13 +40,15 @@ BEGIN
         FROM named n
         GROUP BY 1, 2
         UNION ALL
-        SELECT n.age_metric, jsonb_build_object(n.kind, n.name), greatest(date_part('epoch', statement_timestamp() - min(n.since)), 0)
+        SELECT n.age_metric, jsonb_build_object(n.kind, n.name),
+            greatest(date_part('epoch', statement_timestamp() - min(n.since)), 0)
         FROM named n
         WHERE n.age_metric IS NOT NULL
         GROUP BY 1, 2;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
@@ -57,7 +63,8 @@ BEGIN
 END $$;
 
 -- Estimates the number of claims. Citus cannot join the catalog with a distributed table, so the runs are read first.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 DECLARE
     runs   integer[];
@@ -70,20 +77,24 @@ BEGIN
             -- A crash resets the number of live rows. The estimate from the size survives it.
             SELECT c.relname::text,
                 greatest(pg_stat_get_live_tuples(c.oid),
-                    round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting('block_size')::integer)),
+                    round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting(
+                        'block_size')::integer)),
                 pg_total_relation_size(c.oid)
             FROM pg_class c
-            WHERE c.oid = ANY (ARRAY['@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2',
+            WHERE c.oid = ANY (
+                ARRAY['@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2',
                 '@extschema@.sequential_inbox_idempotence']::regclass[])
             UNION ALL
             SELECT 'packed', packed, sum(pg_total_relation_size('@extschema@.inbox_packed_' || r.id))
             FROM unnest(runs) AS r (id)
             HAVING packed > 0) AS t (name, claims, bytes)
         CROSS JOIN LATERAL (VALUES
-            ('sequential_inbox_claim_table_rows', t.claims), ('sequential_inbox_claim_table_bytes', t.bytes)) AS v (metric, value);
+            ('sequential_inbox_claim_table_rows', t.claims),
+            ('sequential_inbox_claim_table_bytes', t.bytes)) AS v (metric, value);
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 DECLARE
     status record;
@@ -95,45 +106,63 @@ BEGIN
         FROM (VALUES
             ('sequential_inbox_library_preloaded', status.preloaded::integer),
             ('sequential_inbox_rotations_total', status.rotations),
-            ('sequential_inbox_next_rotation_seconds', coalesce(date_part('epoch', status.next_rotation_at - statement_timestamp()), 0)),
-            ('sequential_inbox_housekeeping_last_run_timestamp_seconds', date_part('epoch', status.last_housekeeping_at)),
+            ('sequential_inbox_next_rotation_seconds',
+                coalesce(date_part('epoch', status.next_rotation_at - statement_timestamp()), 0)),
+            ('sequential_inbox_housekeeping_last_run_timestamp_seconds',
+                date_part('epoch', status.last_housekeeping_at)),
             ('sequential_inbox_housekeeping_last_error_timestamp_seconds', date_part('epoch', status.last_error_at)),
             ('sequential_inbox_housekeeping_failures', coalesce(status.failures, 0))) AS v (metric, value)
         WHERE v.value IS NOT NULL;
 END $$;
 
--- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The scan of a
--- function keeps its rows, so a query for all metrics calls each source once.
+-- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The
+-- scan of a function keeps its rows, so a query for all metrics calls each source once.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_metrics()
 RETURNS TABLE (name text, type text, unit text, help text, labels jsonb, value double precision)
 LANGUAGE sql STABLE PARALLEL UNSAFE ROWS 100
 BEGIN ATOMIC
     SELECT m.name, m.type, m.unit, m.help, s.labels, s.value
     FROM (VALUES
-        (1, 'library', 'sequential_inbox_info', 'info', '', 'Version of the SQL objects, and of the library if there is one.'),
-        (2, 'status', 'sequential_inbox_library_preloaded', 'gauge', '', 'Whether the library is in shared_preload_libraries.'),
+        (1, 'library', 'sequential_inbox_info', 'info', '',
+            'Version of the SQL objects, and of the library if there is one.'),
+        (2, 'status', 'sequential_inbox_library_preloaded', 'gauge', '',
+            'Whether the library is in shared_preload_libraries.'),
         (3, 'message', 'sequential_inbox_messages', 'gauge', '', 'Messages that are waiting or ready.'),
-        (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds', 'How long the oldest waiting message has waited; 0 if there is none.'),
-        (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds', 'How long the oldest ready message has not been fetched; 0 if there is none.'),
+        (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds',
+            'How long the oldest waiting message has waited; 0 if there is none.'),
+        (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds',
+            'How long the oldest ready message has not been fetched; 0 if there is none.'),
         (6, 'message', 'sequential_inbox_dead_letters', 'gauge', '', 'Failed messages that nothing will retry.'),
         (7, 'message', 'sequential_inbox_scheduled_retries', 'gauge', '', 'Failed messages that will be retried.'),
-        (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds', 'How long the oldest retry that is due has not been fetched; 0 if none is due.'),
+        (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds',
+            'How long the oldest retry that is due has not been fetched; 0 if none is due.'),
         (9, 'instance', 'sequential_inbox_instances_open', 'gauge', '', 'Open sequence instances.'),
-        (10, 'instance', 'sequential_inbox_instances_expiring', 'gauge', '', 'Open sequence instances that have used three quarters of their retention.'),
-        (11, 'instance', 'sequential_inbox_instances_expired', 'gauge', '', 'Expired sequence instances that are still kept.'),
+        (10, 'instance', 'sequential_inbox_instances_expiring', 'gauge', '',
+            'Open sequence instances that have used three quarters of their retention.'),
+        (11, 'instance', 'sequential_inbox_instances_expired', 'gauge', '',
+            'Expired sequence instances that are still kept.'),
         (12, 'claim', 'sequential_inbox_claim_table_rows', 'gauge', '', 'Estimated number of claims in a table.'),
-        (13, 'claim', 'sequential_inbox_claim_table_bytes', 'gauge', 'bytes', 'Size of a claim table with its indexes.'),
+        (13, 'claim', 'sequential_inbox_claim_table_bytes', 'gauge', 'bytes',
+            'Size of a claim table with its indexes.'),
         (14, 'status', 'sequential_inbox_rotations_total', 'counter', '', 'Rotations of the claim ring.'),
-        (15, 'status', 'sequential_inbox_next_rotation_seconds', 'gauge', 'seconds', 'Time until the next rotation; negative if it is overdue.'),
-        (16, 'status', 'sequential_inbox_housekeeping_last_run_timestamp_seconds', 'gauge', 'seconds', 'When housekeeping last ran in this database, in Unix time.'),
-        (17, 'status', 'sequential_inbox_housekeeping_last_error_timestamp_seconds', 'gauge', 'seconds', 'When the background worker last failed in this database, in Unix time.'),
-        (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '', 'Failures of the background worker in a row.'),
-        (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '', 'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
-        (20, 'library', 'sequential_inbox_waits_total', 'counter', '', 'Messages that had to wait for another transaction.'),
-        (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds', 'How long messages waited for another transaction.'),
+        (15, 'status', 'sequential_inbox_next_rotation_seconds', 'gauge', 'seconds',
+            'Time until the next rotation; negative if it is overdue.'),
+        (16, 'status', 'sequential_inbox_housekeeping_last_run_timestamp_seconds', 'gauge', 'seconds',
+            'When housekeeping last ran in this database, in Unix time.'),
+        (17, 'status', 'sequential_inbox_housekeeping_last_error_timestamp_seconds', 'gauge', 'seconds',
+            'When the background worker last failed in this database, in Unix time.'),
+        (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '',
+            'Failures of the background worker in a row.'),
+        (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '',
+            'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
+        (20, 'library', 'sequential_inbox_waits_total', 'counter', '',
+            'Messages that had to wait for another transaction.'),
+        (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds',
+            'How long messages waited for another transaction.'),
         (22, 'library', 'sequential_inbox_received_total', 'counter', '', 'Decisions of inbox_receive.'),
         (23, 'library', 'sequential_inbox_released_total', 'counter', '', 'Messages that inbox_next returned.'),
-        (24, 'library', 'sequential_inbox_retried_total', 'counter', '', 'Messages that inbox_next returned after a failure.'),
+        (24, 'library', 'sequential_inbox_retried_total', 'counter', '',
+            'Messages that inbox_next returned after a failure.'),
         (25, 'library', 'sequential_inbox_failures_total', 'counter', '', 'Recorded failures.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (

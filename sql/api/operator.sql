@@ -1,10 +1,13 @@
 -- Functions for operators. They return false if the message or instance is no longer in a state that allows the change.
+-- Access: operator.
 
--- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the start.
+-- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the
+-- start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false WHERE m.id = message.id;
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false
+    WHERE m.id = message.id;
     PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
 END $$;
 
@@ -19,9 +22,11 @@ BEGIN
     IF message.state IS DISTINCT FROM 'FAILED' THEN
         RETURN false;
     ELSIF message.sequence_instance_id IS NOT NULL THEN
-        is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS NOT DISTINCT FROM 'requeued';
+        is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message)
+            IS NOT DISTINCT FROM 'requeued';
     ELSE
-        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
+        WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
         is_retried := FOUND;
     END IF;
     IF is_retried THEN
@@ -30,9 +35,12 @@ BEGIN
     RETURN is_retried;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_retry IS
-    'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due at once';
+    'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due '
+    'at once';
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_force(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_force(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF message.state NOT IN ('WAITING', 'FAILED') OR NOT @extschema@._inbox_claim_stored(declared, message) THEN
@@ -70,9 +78,11 @@ BEGIN
 
     -- A message that stays rejected does not finish its position.
     message.rejected := message.rejected AND (
-        message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
-    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, message.created_at, true),
-        @extschema@._inbox_move_run_end(message);
+        message.rejected_because IS NOT DISTINCT FROM 'position_taken'
+            OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
+    PERFORM @extschema@._inbox_mark_processed(
+        opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
+    PERFORM @extschema@._inbox_move_run_end(message);
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
@@ -130,7 +140,8 @@ DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
 BEGIN
     IF (@extschema@._inbox_settle(declared, instance)).state = 'OPEN' THEN
-        PERFORM @extschema@._inbox_end_instance(declared, instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
+        PERFORM @extschema@._inbox_end_instance(
+            declared, instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
         RETURN true;
     END IF;
     RETURN false;

@@ -3,7 +3,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
-    IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE') THEN
+    IF NOT pg_has_role(
+        (SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE')
+    THEN
         RAISE insufficient_privilege USING
             MESSAGE = 'only the owner of the inbox can reset it',
             DETAIL = 'A reset deletes all claims and stored messages.',
@@ -13,8 +15,8 @@ BEGIN
     EXECUTE (
         SELECT 'TRUNCATE ' || string_agg(to_regclass('@extschema@.' || r.name)::text, ', ')
         FROM @extschema@._inbox_relations() r WHERE r.holds = 'state');
-    INSERT INTO @extschema@.inbox_claim_ring (generation, sealed_at, oldest_sealed_at) VALUES (0, '-infinity', '-infinity');
+    INSERT INTO @extschema@.inbox_claim_ring (generation, sealed_at, oldest_sealed_at)
+    VALUES (0, '-infinity', '-infinity');
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_reset() IS
     'for tests: forgets all claims, messages and sequence instances, and keeps declarations, settings and privileges';
-

@@ -1,13 +1,16 @@
 -- Access. The functions run with the privileges of their caller, and PUBLIC has none.
 
--- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new name.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text) RETURNS TABLE (privilege text, target text, added_with text)
+-- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new
+-- name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text)
+RETURNS TABLE (privilege text, target text, added_with text)
 LANGUAGE sql STABLE AS $$
     SELECT concat(coalesce(r.privilege, 'EXECUTE'), ' (' || quote_ident(r.column_name) || ')'), o.target,
         coalesce(r.added_with, concat(o.name, '.' || r.column_name))
     FROM @extschema@._inbox_objects() o
     LEFT JOIN @extschema@._inbox_relation_privileges() r ON r.name = o.name AND o.catalog = 'pg_class'::regclass
-    WHERE coalesce(o.access, r.access) IN ($1, 'any') OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
+    WHERE coalesce(o.access, r.access) IN ($1, 'any')
+        OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
 $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
@@ -30,13 +33,15 @@ BEGIN
         SELECT FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
         WHERE p.oid = '@extschema@.inbox_skip(bigint)'::regprocedure AND a.grantee = role AND a.grantee <> p.proowner)
     THEN
-        FOREACH privilege IN ARRAY ARRAY(SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges('operator') p) LOOP
+        FOREACH privilege IN ARRAY ARRAY(
+            SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges('operator') p) LOOP
             EXECUTE format('REVOKE %s FROM %s', privilege, role);
         END LOOP;
         RAISE NOTICE 'role % is now a %, and no longer an operator', role, access USING
             HINT = 'The access ''operator'' includes the other two. Grant it again to undo this.';
     END IF;
-    FOREACH privilege IN ARRAY ARRAY(SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
+    FOREACH privilege IN ARRAY ARRAY(
+        SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
         EXECUTE format('GRANT %s TO %s', privilege, role);
     END LOOP;
     -- Everybody can use the schema public. A grant on it would outlive the inbox and prevent DROP ROLE.
@@ -45,4 +50,3 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
-

@@ -10,7 +10,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
     failures      integer NOT NULL DEFAULT 0,
     next_run_at   timestamptz
 ) WITH (fillfactor = 50);
-COMMENT ON TABLE @extschema@.inbox_worker_status IS 'What the background worker did last in this database; empty without the extension';
+COMMENT ON TABLE @extschema@.inbox_worker_status IS
+    'What the background worker did last in this database; empty without the extension';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
     'when the extension was created; the worker starts a few rounds later';
@@ -20,11 +21,13 @@ COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the new
 COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
 
--- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and cannot distribute
--- a view that calls a function with the row type of a table.
+-- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and
+-- cannot distribute a view that calls a function with the row type of a table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
-    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz, OUT gate_failures integer,
-    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer, OUT next_run_at timestamptz)
+    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
+    OUT gate_failures integer,
+    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer,
+    OUT next_run_at timestamptz)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
@@ -32,7 +35,8 @@ BEGIN
     generation := ring.generation;
     sealed_at := ring.sealed_at;
     next_rotation_at := @extschema@._inbox_next_rotation(ring);
-    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h ORDER BY h.ran_at DESC LIMIT 1;
+    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h
+    ORDER BY h.ran_at DESC LIMIT 1;
     SELECT w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at
     INTO last_run_at, last_error, last_error_at, failures, next_run_at
     FROM @extschema@.inbox_worker_status w WHERE w.singleton;
@@ -43,7 +47,8 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     coalesce(@extschema@._inbox_read_setting('housekeeping')::boolean, false) AS housekeeping,
     @extschema@._inbox_read_setting('housekeeping_interval')::interval AS housekeeping_interval,
     @extschema@._inbox_read_setting('housekeeping_batch_size')::integer AS housekeeping_batch_size,
-    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''), '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
+    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''),
+        '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
     @extschema@._inbox_read_setting('claim_retention')::interval AS claim_retention,
     @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
     @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
@@ -69,18 +74,22 @@ COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping IS 'the background wor
 COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_interval IS
     'how often the background worker starts a round, and its time limit in each database';
 COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_batch_size IS 'the batch_size of the background worker';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS 'the databases of the background worker; NULL: all';
-COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS 'how long a claim in the ring protects against duplicates';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS
+    'the databases of the background worker; NULL: all';
+COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS
+    'how long a claim in the ring protects against duplicates';
 COMMENT ON COLUMN @extschema@.inbox_settings.dead_letter_retention IS 'how long a dead letter is kept';
 COMMENT ON COLUMN @extschema@.inbox_settings.rotation_lock_timeout IS
     'how long a rotation may block new claims; the default grows after failed attempts';
 COMMENT ON COLUMN @extschema@.inbox_settings.notify IS 'NOTIFY announces messages that are ready';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_run_at IS 'when the background worker last ran';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_error_at IS 'when that error happened';
-COMMENT ON COLUMN @extschema@.inbox_settings.failures IS 'how many rounds of the background worker in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_settings.failures IS
+    'how many rounds of the background worker in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_settings.next_run_at IS 'after a failure: when the background worker tries again';
 COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
     'the size of the current table from which older claims are packed';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
     'when inbox_housekeeping() last ran, whoever called it; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring and its tables have failed';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS
+    'how many attempts in a row to lock the ring and its tables have failed';

@@ -1,11 +1,12 @@
--- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because Postgres
--- prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
+-- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
+-- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
 LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS boolean
 LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
 
@@ -13,7 +14,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
 
@@ -35,7 +38,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@.inbox_fail(
-    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers, "position");
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position");
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'the same for a uuid';
 
@@ -59,7 +63,8 @@ BEGIN ATOMIC
     SELECT * FROM @extschema@.inbox_receive(
         message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
 END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id text, context_id uuid,
@@ -71,7 +76,8 @@ BEGIN ATOMIC
     SELECT * FROM @extschema@.inbox_receive(
         message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
 END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id uuid, context_id uuid,
@@ -83,10 +89,12 @@ BEGIN ATOMIC
     SELECT * FROM @extschema@.inbox_receive(
         message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
 END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
@@ -116,7 +124,8 @@ COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
@@ -146,34 +155,43 @@ COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint,
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
+    max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'the same for a uuid';

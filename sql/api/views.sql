@@ -1,17 +1,20 @@
 -- Views of stored messages and instances, and inbox_lookup().
 
 CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
-SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts, m.last_error,
+SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
+    m.last_error,
     m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name, i.context_id,
     octet_length(m.payload) AS payload_size
 FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
 COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS
+    'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.message_type IS 'the message type, or the plain consumer';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.idempotence_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS
+    'the sequence instance; NULL for a plain consumer';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.position IS 'its place in the instance';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.state IS 'always FAILED';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.attempts IS 'failures so far';
@@ -39,7 +42,9 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
     END AS status,
     CASE m.state
         WHEN 'INCOMING' THEN '{the next poll}'
-        WHEN 'WAITING' THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
+        WHEN 'WAITING' THEN coalesce(
+            @extschema@._inbox_position_waits_for(i.next_position),
+            @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
     END AS waits_for,
     octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
     coalesce(m.label, m.message_type) AS type,
@@ -66,22 +71,28 @@ COMMENT ON COLUMN @extschema@.inbox_messages.position IS 'position ordering: the
 COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED';
 COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
-COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS 'from when on inbox_next() may hand it out; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS
+    'from when on inbox_next() may hand it out; NULL: never';
 COMMENT ON COLUMN @extschema@.inbox_messages.status IS
-    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead letter)';
+    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead '
+    'letter)';
 COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
     'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
 COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
-COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS 'when its lease from inbox_poll() expires; NULL: it is not leased';
-COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS 'it was stored because inbox_take() refused it; last_error says why';
-COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS 'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
+COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS
+    'when its lease from inbox_poll() expires; NULL: it is not leased';
+COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS
+    'it was stored because inbox_take() refused it; last_error says why';
+COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS
+    'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
 COMMENT ON COLUMN @extschema@.inbox_messages.forgiven_attempts IS 'failures before an operator last retried it';
 COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
 
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
-SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at, nullif(i.retain_until, 'infinity') AS retain_until,
+SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
+    nullif(i.retain_until, 'infinity') AS retain_until,
     m.waiting, m.ready, m.failed, greatest(c.processed, s.passed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
@@ -103,10 +114,13 @@ CROSS JOIN LATERAL (
     WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
 -- The claims of a stream do not say which instance they belong to.
 LEFT JOIN LATERAL (
-    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
+    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s
+    WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
 CROSS JOIN LATERAL (
     SELECT CASE
-        WHEN m.waiting_types IS NOT NULL THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, m.waiting_types))
+        WHEN m.waiting_types IS NOT NULL
+            THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position),
+                @extschema@._inbox_waits_for(i.id, m.waiting_types))
     END AS waits_for) AS w;
 COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
 COMMENT ON COLUMN @extschema@.inbox_sequences.id IS 'the sequence_instance_id';
@@ -115,7 +129,8 @@ COMMENT ON COLUMN @extschema@.inbox_sequences.context_id IS 'the context';
 COMMENT ON COLUMN @extschema@.inbox_sequences.state IS 'OPEN, CLOSED or EXPIRED';
 COMMENT ON COLUMN @extschema@.inbox_sequences.created_at IS 'when the instance was created';
 COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, or can be deleted; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS 'position ordering: later positions that were forced and processed';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS
+    'position ordering: later positions that were forced and processed';
 COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
 COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
 COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
@@ -138,11 +153,13 @@ BEGIN
     RETURN QUERY
         SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
             coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED'
+                ELSE 'PROCESSED' END),
             m.attempts, m.last_error
         FROM (
             SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-            FROM @extschema@._inbox_claim c WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
+            FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
             UNION ALL
             SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
                 CASE p.kind WHEN 'sequence' THEN p.claimed_to END
@@ -155,5 +172,6 @@ BEGIN
         ON m.kind = c.kind;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
-    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); a packed claim was made between
+    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
+    'a packed claim was made between
 claimed_at and attributes ->> claimed_before';

@@ -22,7 +22,8 @@ BEGIN
 END $$;
 
 -- docs/reference.md has a table of all limits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF given > allowed THEN
@@ -34,7 +35,8 @@ BEGIN
 END $$;
 
 -- Checks what the inbox stores of a message. inbox_next() and pg_dump fail if a row comes near to a gigabyte.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF greatest(octet_length(payload), octet_length(message_key), octet_length(headers::text)) > 1048576 THEN
@@ -72,8 +74,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_check_count(argument text, given i
 LANGUAGE plpgsql AS $$
 BEGIN
     IF (given >= 1) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_text(argument, given::text, 20), @extschema@._inbox_raise_invalid(
-            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.', 'Leave it out for the default.');
+        PERFORM @extschema@._inbox_check_text(argument, given::text, 20);
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.',
+            'Leave it out for the default.');
     END IF;
 END $$;
 

@@ -34,8 +34,8 @@ ALTER TABLE @extschema@.inbox_setting ADD CONSTRAINT inbox_setting_is_valid CHEC
     ELSE false
 END) NOT VALID;
 
--- Messages that become READY need a setting, so there is no SET clause, which takes time. The view inbox_settings calls this
--- with any search_path.
+-- Messages that become READY need a setting, so there is no SET clause, which takes time. The view inbox_settings calls
+-- this with any search_path.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_setting(name text) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 #variable_conflict use_variable
@@ -45,7 +45,8 @@ BEGIN
     IF setting IS NULL THEN
         SELECT s.value INTO setting FROM @extschema@.inbox_setting s WHERE s.name OPERATOR(pg_catalog.=) name;
         IF NOT FOUND THEN
-            SELECT d.value INTO setting FROM @extschema@._inbox_default_settings() d WHERE d.name OPERATOR(pg_catalog.=) name;
+            SELECT d.value INTO setting FROM @extschema@._inbox_default_settings() d
+            WHERE d.name OPERATOR(pg_catalog.=) name;
         END IF;
     END IF;
     RETURN setting;
@@ -56,7 +57,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_read_lasting_parameter(name text) 
 LANGUAGE plpgsql AS $$
 DECLARE
     parameter text := 'sequential_inbox.' || name;
-    lasting   text := @extschema@._inbox_read_parameter(name);     -- this loads the library, which defines the parameter
+    lasting   text := @extschema@._inbox_read_parameter(name);  -- this loads the library, which defines the parameter
     own       text := (SELECT s.setting FROM pg_settings s WHERE s.name = parameter AND s.source = 'session');
 BEGIN
     IF own IS NOT NULL THEN
@@ -86,8 +87,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a statement with
--- ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by EXECUTE, nothing is replaced.
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a
+-- statement with ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by
+-- EXECUTE, nothing is replaced.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -96,7 +98,8 @@ BEGIN
     GET DIAGNOSTICS statements = PG_CONTEXT;
     statements := statements || current_query();
     IF statements IS NULL     -- a subscription
-        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'     -- a dump sets both
+        -- A dump sets both.
+        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'
         OR statements ~* '(copy|into)[[:space:]][^;(]*inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
     THEN
         DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
@@ -107,13 +110,14 @@ DO $$
 BEGIN
     IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
         IF EXISTS (
-            SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.inbox_setting'::regclass AND t.tgname = 'inbox_setting_replace')
+            SELECT FROM pg_trigger t
+            WHERE t.tgrelid = '@extschema@.inbox_setting'::regclass AND t.tgname = 'inbox_setting_replace')
         THEN
             DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
         END IF;
     ELSE
         CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
             FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting();
-        ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;     -- also for a subscription
+        ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;  -- also for a subscription
     END IF;
 END $$;

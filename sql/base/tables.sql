@@ -12,8 +12,8 @@
 --     processed       SKIPPED            was skipped by an operator
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
 --
--- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed out. A claim
--- without a record means that the message is processed.
+-- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
+-- out. A claim without a record means that the message is processed.
 --
 -- Nothing else is ever committed. inbox_check() finds every other combination. These rules prevent them:
 --
@@ -29,13 +29,15 @@
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
---   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to rewrite the table.
+--   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
+--     rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
---     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
---     its FOUND is wrong. A query cannot pass a whole row of a table to a function.
+--     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON
+--     CONFLICT, its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
--- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
--- in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY, SKIPPED, WAITING.
+-- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression
+-- again in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY,
+-- SKIPPED, WAITING.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -47,7 +49,8 @@ END $$;
 DO $$
 BEGIN
     IF NOT EXISTS (
-        SELECT FROM pg_constraint c WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
+        SELECT FROM pg_constraint c
+        WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
     THEN
         ALTER DOMAIN @extschema@._inbox_message_state DROP CONSTRAINT _inbox_message_state_check;
         ALTER DOMAIN @extschema@._inbox_message_state ADD CONSTRAINT _inbox_message_state_check
@@ -58,7 +61,8 @@ END $$;
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
     name            text COLLATE "C" PRIMARY KEY,
     retention       interval NOT NULL,
-    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (ordering IN ('conditions', 'position', 'arrival')),
+    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (
+        ordering IN ('conditions', 'position', 'arrival')),
     on_failure      text COLLATE "C" NOT NULL DEFAULT 'block' CHECK (on_failure = 'block' OR on_failure = 'skip'),
     recording_until timestamptz,
     expiry_grace    interval NOT NULL DEFAULT '0',
@@ -69,13 +73,16 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
 ALTER TABLE @extschema@.sequence_type
     ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
     ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
-COMMENT ON COLUMN @extschema@.sequence_type.options IS 'the options of its ordering that messages uses, such as keepOrder';
-COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS 'conditions ordering: one of its types belonged to a stream, whose claims still count';
+COMMENT ON COLUMN @extschema@.sequence_type.options IS
+    'the options of its ordering that messages uses, such as keepOrder';
+COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
+    'conditions ordering: one of its types belonged to a stream, whose claims still count';
 COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
 COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
 COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
 COMMENT ON COLUMN @extschema@.sequence_type.ordering IS
-    'conditions (release conditions), position (1, 2, 3 ... without gaps) or arrival (only failures hold messages back)';
+    'conditions (release conditions), position (1, 2, 3 ... without gaps) or arrival (only failures hold messages '
+    'back)';
 COMMENT ON COLUMN @extschema@.sequence_type.on_failure IS
     'block: successors wait for a failed message; skip: they do not';
 COMMENT ON COLUMN @extschema@.sequence_type.recording_until IS 'until then, no message waits; may be NULL';
@@ -83,10 +90,13 @@ COMMENT ON COLUMN @extschema@.sequence_type.expiry_grace IS 'how long after its 
 COMMENT ON COLUMN @extschema@.sequence_type.declared_at IS 'when the declaration was last changed';
 COMMENT ON COLUMN @extschema@.sequence_type.messages IS 'the message types, as they were declared';
 COMMENT ON COLUMN @extschema@.sequence_type.required_types IS
-    'the types that make an instance complete: all that are not optional; with position ordering, one of the final types';
+    'the types that make an instance complete: all that are not optional; with position ordering, one of the final '
+    'types';
 DO $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival') THEN
+    IF NOT EXISTS (SELECT FROM pg_constraint c
+        WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival')
+    THEN
         ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT sequence_type_ordering_check;
         ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
             CHECK (ordering IN ('conditions', 'position', 'arrival'));
@@ -116,10 +126,12 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
     was_stream    boolean NOT NULL,
     PRIMARY KEY (sequence_name, message_type)
 );
-COMMENT ON TABLE @extschema@.sequence_former_type IS 'Message types of earlier declarations, so that a redeclaration does not make known ids new';
+COMMENT ON TABLE @extschema@.sequence_former_type IS
+    'Message types of earlier declarations, so that a redeclaration does not make known ids new';
 COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
 COMMENT ON COLUMN @extschema@.sequence_former_type.message_type IS 'the type under which it has claimed messages';
-COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS 'it had no types, and claimed all messages under its own name';
+COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS
+    'it had no types, and claimed all messages under its own name';
 COMMENT ON COLUMN @extschema@.sequence_former_type.was_stream IS 'the ring may have its claims';
 
 -- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
@@ -137,9 +149,11 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     processed_ahead    bigint[] NOT NULL DEFAULT '{}',
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
--- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the lookup of a context
--- from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does not imply the predicate.
-CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until) WHERE state IS NOT NULL;
+-- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
+-- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
+-- not imply the predicate.
+CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until)
+    WHERE state IS NOT NULL;
 DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
     'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
@@ -191,7 +205,8 @@ CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
 );
 COMMENT ON TABLE @extschema@._inbox_expiry_cursor IS 'internal';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
-COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS 'the last id that housekeeping has looked at; NULL: the round is complete';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
+    'the last id that housekeeping has looked at; NULL: the round is complete';
 
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
@@ -227,12 +242,15 @@ CREATE INDEX IF NOT EXISTS sequenced_message_instance
 CREATE INDEX IF NOT EXISTS sequenced_message_due
     ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
-    ON @extschema@.sequenced_message (sequence_instance_id, position) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+    ON @extschema@.sequenced_message (sequence_instance_id, position)
+        WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
-    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL))
+        WHERE invalid IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
-      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
+      AND (state = 'FAILED' AND next_attempt_at IS NULL
+          OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
@@ -256,16 +274,23 @@ COMMENT ON COLUMN @extschema@.sequenced_message.headers IS 'the headers';
 COMMENT ON COLUMN @extschema@.sequenced_message.errors IS
     'the last 10 failures, the newest first: [{"at": time, "error": its first 2,000 characters}]';
 COMMENT ON COLUMN @extschema@.sequenced_message.rejected_because IS
-    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected it';
-COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS 'failures before an operator last retried it; they do not count against max_attempts';
+    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected '
+    'it';
+COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS
+    'failures before an operator last retried it; they do not count against max_attempts';
 COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
-COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS 'the payload is NULL because the message has none, not because it was left out';
-COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS 'if it was invalid when it arrived: its consumer, id, context and position';
+COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS
+    'the payload is NULL because the message has none, not because it was left out';
+COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS
+    'if it was invalid when it arrived: its consumer, id, context and position';
 COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
-    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead of it';
-COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS 'it was delivered alone, so the expiry of this lease counts as a failure';
+    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead '
+    'of it';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS
+    'it was delivered alone, so the expiry of this lease counts as a failure';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
-COMMENT ON INDEX @extschema@.sequenced_message_invalid IS 'finds the messages of a consumer whose type may not be declared';
+COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
+    'finds the messages of a consumer whose type may not be declared';
 COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';

@@ -3,7 +3,8 @@
 -- Returns the tables of the ring and its runs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_tables() RETURNS SETOF regclass
 LANGUAGE sql STABLE AS $$
-    SELECT ('@extschema@.inbox_claim_' || name)::regclass FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
+    SELECT ('@extschema@.inbox_claim_' || name)::regclass
+    FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
     UNION ALL SELECT ('@extschema@.inbox_packed_' || i)::regclass FROM generate_series(0, 19) AS i $$;
 
 -- Housekeeping would pack only the claims that it sees, but TRUNCATE ignores row-level security.
@@ -29,9 +30,10 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then joined as a
--- whole. Of a large one, each row reads its page.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring) RETURNS TABLE (consumer text, message_id text)
+-- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then
+-- joined as a whole. Of a large one, each row reads its page.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring)
+RETURNS TABLE (consumer text, message_id text)
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     row_count bigint := (SELECT count(*) FROM @extschema@._inbox_plain_claim c WHERE c.place < 3);
@@ -52,12 +54,14 @@ BEGIN
             UNION ALL
             SELECT h.*, r.generation FROM hashed h CROSS JOIN run r
             WHERE NOT r.is_small AND @extschema@._inbox_search_run(r.id, r.pages, ARRAY[h.hash]) <> '{}') AS f
-        WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
+        WHERE NOT EXISTS (
+            SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
 END $$;
 
--- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one snapshot, which
--- keeps housekeeping from emptying what it needs. It blocks no claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems() RETURNS TABLE (problem text, consumer text, message_id text)
+-- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one
+-- snapshot, which keeps housekeeping from emptying what it needs. It blocks no claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems()
+RETURNS TABLE (problem text, consumer text, message_id text)
 LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
@@ -75,6 +79,7 @@ BEGIN
         RETURN QUERY
             SELECT 'packed claims are missing', 'inbox_packed_' || r.id, NULL FROM @extschema@.inbox_claim_run r
             WHERE r.state <> 'REPLACED' AND @extschema@._inbox_lacks_claims(r);
-        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id FROM @extschema@._inbox_rows_in_runs(ring) AS p;
+        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id
+            FROM @extschema@._inbox_rows_in_runs(ring) AS p;
     END IF;
 END $$;

@@ -1,8 +1,10 @@
--- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to close it, so the
--- attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+-- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to
+-- close it, so the attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+-- Access: operator.
 
 -- The locks on this database's tables that are held or awaited.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_table_locks() RETURNS TABLE (target oid, pid integer, holder text, mode text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_table_locks()
+RETURNS TABLE (target oid, pid integer, holder text, mode text)
 LANGUAGE sql AS $$
     SELECT l.relation, l.pid, l.virtualtransaction, l.mode FROM pg_locks l
     WHERE l.locktype = 'relation' AND l.mode <> 'SIReadLock'
@@ -11,7 +13,8 @@ LANGUAGE sql AS $$
 -- The transactions that have claims, or are waiting to make one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_holders() RETURNS TABLE (pid integer, holder text)
 LANGUAGE sql AS $$
-    SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
+    SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l
+    WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
 
 -- Whether somebody has a lock on a table that closing the gate would not end: a dump, a report or VACUUM.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_readers(claims regclass) RETURNS boolean
@@ -19,13 +22,15 @@ LANGUAGE sql AS $$
     SELECT EXISTS (
         SELECT FROM @extschema@._inbox_table_locks() l WHERE l.pid IS DISTINCT FROM pg_backend_pid()
         GROUP BY l.holder
-        HAVING bool_or(l.target = claims) AND NOT bool_or(l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ~ '^(Row|Exclusive)')) $$;
+        HAVING bool_or(l.target = claims)
+            AND NOT bool_or(l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ~ '^(Row|Exclusive)')) $$;
 
 -- Whether rotation_lock_timeout has its default. Only then is it raised after failed attempts.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_adapts() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
+    RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL
+        AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
         SELECT d.value FROM @extschema@._inbox_default_settings() d WHERE d.name = 'rotation_lock_timeout');
 END $$;
 

@@ -1,10 +1,10 @@
--- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key there would
--- detect that, but raises 23505 during REINDEX CONCURRENTLY.
+-- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key
+-- there would detect that, but raises 23505 during REINDEX CONCURRENTLY.
 
 -- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
 --
--- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it while it plans
--- the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
+-- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it
+-- while it plans the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unique_key(claims regclass) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN

@@ -1,10 +1,11 @@
 -- Merges runs, some pages at a time, because a claim must read one page of each run.
+-- Access: operator.
 
 -- Returns neighbouring runs to merge, or NULL.
 --
--- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten runs, and each is
--- written six times. A run expires with its newest claim, so it should cover a quarter of a retention at most, or one table of the
--- ring. If packing has run out of tables, any two will do.
+-- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten
+-- runs, and each is written six times. A run expires with its newest claim, so it should cover a quarter of a retention
+-- at most, or one table of the ring. If packing has run out of tables, any two will do.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -16,13 +17,15 @@ BEGIN
             SELECT r.*, row_number() OVER (ORDER BY r.generation, r.claims DESC, r.id) AS place
             FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND r.id <> ALL (damaged)),
         neighbours AS (
-            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims, count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
+            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims,
+                count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
                 min(r.generation) = max(r.generation) OR max(r.claimed_to) - min(r.claimed_from) <= quarter AS is_short
             FROM ready a JOIN ready z ON z.place > a.place JOIN ready r ON r.place BETWEEN a.place AND z.place
             GROUP BY a.place, z.place)
         SELECT n.ids FROM neighbours n
         WHERE n.is_short AND n.is_balanced OR is_urgent
-        ORDER BY n.is_short DESC, CASE WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
+        ORDER BY n.is_short DESC, CASE
+            WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
         LIMIT 1);
 END $$;
 
@@ -35,11 +38,14 @@ DECLARE
 BEGIN
     IF chosen IS NOT NULL THEN     -- only now is it worth counting
         chosen := @extschema@._inbox_merge_candidates(ARRAY(
-            SELECT r.id FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
+            SELECT r.id FROM @extschema@.inbox_claim_run r
+            WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
     END IF;
     IF chosen IS NOT NULL AND @extschema@._inbox_free_runs() <> '{}' THEN
-        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
-        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to), 0,
+        INSERT INTO @extschema@.inbox_claim_run
+            AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
+        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to),
+            0,
             sum(s.claims)::bigint / 500 + 1, chosen, 1, 0
         FROM @extschema@.inbox_claim_run s WHERE s.id = ANY (chosen)
         RETURNING r.* INTO merging;
@@ -48,7 +54,9 @@ BEGIN
 END $$;
 
 -- Returns the hashes that belong into some pages of the new run, or NULL if a source lacks claims.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(merging @extschema@.inbox_claim_run, first bigint, last bigint) RETURNS bytea[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(
+    merging @extschema@.inbox_claim_run, first bigint, last bigint)
+RETURNS bytea[]
 LANGUAGE plpgsql AS $$
 DECLARE
     source       @extschema@.inbox_claim_run;
@@ -66,10 +74,13 @@ BEGIN
         EXECUTE format($query$
             SELECT array_agg(h.hash)
             FROM @extschema@.inbox_packed_%s p
-            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash
+                FROM generate_series(1, length(p.hashes), 12) AS i) AS h
             WHERE p.page BETWEEN $1 AND $2 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $4 AND $5
-              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
-            $query$, source.id) INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
+              AND NOT EXISTS (
+                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
+            $query$, source.id)
+                INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
         hashes := hashes || part;
     END LOOP;
     RETURN hashes;
@@ -101,7 +112,8 @@ BEGIN
     END IF;
     written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
     -- With one slice for each page, the next step can have another size.
-    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1 WHERE r.id = merging.id;
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1
+    WHERE r.id = merging.id;
     IF last + 1 = merging.pages THEN
         UPDATE @extschema@.inbox_claim_run r SET
             state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()

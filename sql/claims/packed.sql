@@ -1,16 +1,16 @@
 -- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
 --
--- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
--- change. That has two consequences:
+-- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is.
+-- Runs never change. That has two consequences:
 --
---   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an older
---     generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
+--   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an
+--     older generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
 --   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
 --
 -- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
 
--- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any bytes in a
--- SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
+-- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any
+-- bytes in a SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_portable_bytes(value text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -20,8 +20,8 @@ EXCEPTION
         RETURN decode('ff', 'hex') || convert_to(value, getdatabaseencoding());
 END $$;
 
--- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
--- personal data.
+-- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because
+-- ids may be personal data.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
 LANGUAGE sql STABLE
 RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
@@ -31,13 +31,14 @@ END) FOR 12);
 
 -- Returns the first 4 bytes of a hash, as a number below 2^32.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_prefix(hash bytea) RETURNS bigint
-LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3);
+LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(
+    hash, 2) * 256 + get_byte(hash, 3);
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
 LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 4294967296;
 
--- Whether a hash is in its page. position() tries every byte, so it gets only the 40 hashes around its place. That is easy to
--- guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
+-- Whether a hash is in its page. position() tries every byte, so it gets only the 40 hashes around its place. That is
+-- easy to guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
@@ -45,14 +46,17 @@ DECLARE
     part  bytea := substring(hashes FROM 1 + 12 * (guess - 20) FOR 12 * 40);
 BEGIN
     RETURN position(hash IN CASE
-        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part ELSE hashes END) > 0;
+        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part
+            ELSE hashes END) > 0;
 END $$;
 
--- Returns the subscripts of the hashes that a run has. Each table has a statement of its own, so that its plan is cached.
+-- Returns the subscripts of the hashes that a run has. Each table has a statement of its own, so that its plan is
+-- cached.
 DO $$
 BEGIN
     EXECUTE format($create$
-        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[]) RETURNS integer[]
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[])
+        RETURNS integer[]
         LANGUAGE plpgsql STABLE AS $body$
         DECLARE
             answers boolean[];
@@ -65,37 +69,42 @@ BEGIN
         END $body$ $create$, (
         SELECT string_agg(format($case$
             WHEN %s THEN answers := ARRAY(
-                SELECT (SELECT @extschema@._inbox_page_has(p.hashes, hash, pages) FROM @extschema@.inbox_packed_%1$s p WHERE p.page = @extschema@._inbox_page(hash, pages))
+                SELECT (SELECT @extschema@._inbox_page_has(p.hashes, hash, pages) FROM @extschema@.inbox_packed_%1$s p
+                    WHERE p.page = @extschema@._inbox_page(hash, pages))
                 FROM (SELECT unnest(wanted)) AS w (hash));$case$, i), '')
         FROM generate_series(0, 19) AS i));
 END $$;
 
--- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has locked the
--- ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which takes longer than running it.
+-- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has
+-- locked the ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which
+-- takes longer than running it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     hashes bytea[];
 BEGIN
-    -- This spares most sessions the planning of the next statements. The index can answer "id >= 0". Otherwise, Postgres would
-    -- expect to read the whole table, and compile the statement.
+    -- This spares most sessions the planning of the next statements. The index can answer "id >= 0". Otherwise,
+    -- Postgres would expect to read the whole table, and compile the statement.
     IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
         SELECT array_agg(u.key), array_agg(@extschema@._inbox_hash(s.salt, type, u.key)) INTO keys, hashes
-        FROM unnest(keys) AS u (key) CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s;
+        FROM unnest(keys) AS u (key)
+        CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s;
         RETURN QUERY
             SELECT DISTINCT ON (1) keys[n], r.claimed_from, r.claimed_to
-            FROM @extschema@.inbox_claim_run r CROSS JOIN unnest(@extschema@._inbox_search_run(r.id, r.pages, hashes)) AS n
+            FROM @extschema@.inbox_claim_run r
+            CROSS JOIN unnest(@extschema@._inbox_search_run(r.id, r.pages, hashes)) AS n
             WHERE r.id >= 0 AND r.state = 'READY'
               -- NOT EXISTS would become a join that reads the whole table, which is usually empty when this is planned.
-              AND (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = hashes[n]) IS NOT TRUE;
+              AND (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = hashes[n])
+                  IS NOT TRUE;
     END IF;
 END $$;
 
--- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that, because packed claims
--- have none. So the transaction holds an advisory lock, in shared mode: such transactions do not wait for each other. The first key of the
--- lock is 1768841080, "inbx" in ASCII. The second one is the first byte of the hash: a transaction can give back more claims than the server
--- can store locks.
+-- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that,
+-- because packed claims have none. So the transaction holds an advisory lock, in shared mode: such transactions do not
+-- wait for each other. The first key of the lock is 1768841080, "inbx" in ASCII. The second one is the first byte of
+-- the hash: a transaction can give back more claims than the server can store locks.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -106,7 +115,8 @@ BEGIN
     IF NOT EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key])) THEN
         RETURN false;
     END IF;
-    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r
+        ORDER BY r.generation DESC LIMIT 1);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         -- This raises 40001 if the claim was given back after the snapshot of this transaction.
         INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
@@ -127,8 +137,8 @@ BEGIN
     RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
 END $$;
 
--- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change the same claim,
--- or to give it back, waits until this transaction ends.
+-- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change
+-- the same claim, or to give it back, waits until this transaction ends.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -151,7 +161,8 @@ BEGIN
         RETURN false;
     END IF;
     UPDATE @extschema@.inbox_claim_kept c SET
-        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at, attempts = claim.attempts
+        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at,
+        attempts = claim.attempts
     WHERE c.consumer = type AND c.message_id = key;
     RETURN true;
 END $$;
@@ -161,7 +172,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text,
 LANGUAGE plpgsql AS $$
 DECLARE
     hash bytea := (
-        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC
+        LIMIT 1);
 BEGIN
     IF hash IS NULL THEN     -- a ring without its row has packed nothing
         RETURN;

@@ -1,7 +1,9 @@
--- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
--- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so
+-- it does not matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- Access: operator.
 
 -- Whether new claims fill the current table. Then older ones are packed.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -9,7 +11,9 @@ DECLARE
 BEGIN
     IF ring.generation = 1 THEN
         -- A claim from before the first rotation is not new: a dump is being restored.
-        IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id LIMIT 1) < ring.sealed_at THEN
+        IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id
+            LIMIT 1) < ring.sealed_at
+        THEN
             RETURN false;
         END IF;
     END IF;
@@ -22,29 +26,33 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_due(ring @extschema@.in
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ring.packed_at IS NULL AND @extschema@._inbox_is_full(ring)
-        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump whose row of
-        -- the ring will bring another salt.
+        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump
+        -- whose row of the ring will bring another salt.
         AND ring.generation >= 2 AND ring.oldest_sealed_at > '-infinity'
         AND cardinality(@extschema@._inbox_free_runs()) > 1     -- one must be left for merging
         AND NOT EXISTS (     -- a subscriber of an older publication would lose the claims
             SELECT FROM pg_publication_rel p
             WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
-                SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass));
+                SELECT FROM pg_publication_rel o
+                WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass));
 END $$;
 
 -- Counts the rows of the oldest table, up to a limit.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_oldest(ring @extschema@.inbox_claim_ring, at_most bigint) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_oldest(ring @extschema@.inbox_claim_ring, at_most bigint)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     claims bigint;
 BEGIN
-    EXECUTE format('SELECT count(*) FROM (SELECT FROM @extschema@.inbox_claim_%s LIMIT %L) AS c', (ring.generation + 1) % 3, at_most)
+    EXECUTE format('SELECT count(*) FROM (SELECT FROM @extschema@.inbox_claim_%s LIMIT %L) AS c',
+        (ring.generation + 1) % 3, at_most)
     INTO claims;
     RETURN claims;
 END $$;
 
 -- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     run         integer;
@@ -68,16 +76,21 @@ BEGIN
     EXECUTE format(
         'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
          SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
-         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE ON CONFLICT DO NOTHING', claims);
-    EXECUTE format('SELECT min(c.claimed_at), max(c.claimed_at), array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
+         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE
+             ON CONFLICT DO NOTHING', claims);
+    EXECUTE format(
+        'SELECT min(c.claimed_at), max(c.claimed_at), '
+        'array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
     INTO packed_from, packed_to, hashes USING ring.salt;
     IF hashes IS NOT NULL THEN
         run := @extschema@._inbox_allocate_run();
         pages := cardinality(hashes) / 500 + 1;
         INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages)
-        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to, @extschema@._inbox_write_pages(run, pages, hashes), pages);
+        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to,
+            @extschema@._inbox_write_pages(run, pages, hashes), pages);
     END IF;
-    IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN     -- the first step, or the table is not restored yet
+    -- The first step, or the table is not restored yet.
+    IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN
         ring.packed_claims := 0;
     END IF;
     UPDATE @extschema@.inbox_claim_ring r SET
@@ -90,8 +103,8 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If it has gained
--- some, a dump was restored into it, and packing starts again.
+-- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If
+-- it has gained some, a dump was restored into it, and packing starts again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN

@@ -7,8 +7,8 @@
 --
 -- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
 
--- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or rewritten after this
--- transaction's snapshot.
+-- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or
+-- rewritten after this transaction's snapshot.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_enter_ring() RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -18,7 +18,8 @@ BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
-        PERFORM @extschema@._inbox_check_snapshot('@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
+        PERFORM @extschema@._inbox_check_snapshot(
+            '@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
     END IF;
     SELECT max(r.generation) INTO newest FROM @extschema@.inbox_claim_ring r;
     IF newest IS NOT NULL THEN
@@ -32,7 +33,8 @@ BEGIN
     RETURN 0;
 END $$;
 
--- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is none.
+-- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is
+-- none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_plain_claim(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -63,9 +65,12 @@ BEGIN
 
     -- The unique key of the current table finds its duplicates. It also waits for uncommitted ones.
     SELECT r.generation % 3, coalesce(
-        (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE r.generation % 3 <> 0 AND c.consumer = type AND c.message_id = key),
-        (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE r.generation % 3 <> 1 AND c.consumer = type AND c.message_id = key),
-        (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE r.generation % 3 <> 2 AND c.consumer = type AND c.message_id = key)),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_0 c
+            WHERE r.generation % 3 <> 0 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_1 c
+            WHERE r.generation % 3 <> 1 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_2 c
+            WHERE r.generation % 3 <> 2 AND c.consumer = type AND c.message_id = key)),
         r.runs IS NOT NULL
     INTO current_table, sealed_xmax, has_runs
     FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
@@ -79,34 +84,40 @@ BEGIN
         RETURN false;
     ELSIF current_table = 0 THEN
         INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key) ON CONFLICT DO NOTHING;
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key)
+            ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
         INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key) ON CONFLICT DO NOTHING;
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key)
+            ON CONFLICT DO NOTHING;
     ELSE
         INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key) ON CONFLICT DO NOTHING;
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key)
+            ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
 END $$;
 
--- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another transaction is giving
--- one of them back.
--- With a custom plan, Citus fails on xmax in the subquery that is left out.
+-- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another
+-- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
 LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     claim  record;
-    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
+    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p
+        WHERE @extschema@._inbox_is_packed(type, p.key));
 BEGIN
     -- With "= ANY (keys)", a plan that was made for an empty table could read all claims of the consumer.
     FOR claim IN
         SELECT s.key, s.xmax
         FROM (
             SELECT k.key, coalesce(
-                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
-                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
-                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
+                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c
+                    WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c
+                    WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c
+                    WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
             FROM unnest(keys) AS k (key)
             OFFSET 0) AS s     -- so that Postgres looks each message up once
         WHERE s.xmax IS NOT NULL
@@ -118,7 +129,8 @@ BEGIN
     RETURN sealed;
 END $$;
 
--- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims were inserted.
+-- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims
+-- were inserted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -137,27 +149,31 @@ BEGIN
     IF current_table = 0 THEN
         WITH new AS (
             INSERT INTO @extschema@.inbox_claim_0 AS c (consumer, message_id)
-            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
         SELECT array_agg(n.message_id) INTO inserted FROM new n;
     ELSIF current_table = 1 THEN
         WITH new AS (
             INSERT INTO @extschema@.inbox_claim_1 AS c (consumer, message_id)
-            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
         SELECT array_agg(n.message_id) INTO inserted FROM new n;
     ELSE
         WITH new AS (
             INSERT INTO @extschema@.inbox_claim_2 AS c (consumer, message_id)
-            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
         SELECT array_agg(n.message_id) INTO inserted FROM new n;
     END IF;
     RETURN coalesce(inserted, '{}');
 END $$;
 
--- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That spares a second
--- search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of them since.
+-- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
+-- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
+-- them since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -174,7 +190,8 @@ BEGIN
     END CASE;
 END $$;
 
--- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
+-- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the
+-- tables without it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -187,13 +204,15 @@ BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_enter_ring();
-        PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back after the snapshot
+        -- Raises 40001 if the claim was given back after the snapshot.
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key);
     END IF;
     -- Citus cannot combine a table with a function that reads others.
     SELECT EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key),
         EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0)
     INTO has_row, has_runs;
-    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL AND @extschema@._inbox_is_packed(type, key);
+    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL
+        AND @extschema@._inbox_is_packed(type, key);
 END $$;
 
 -- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
@@ -246,12 +265,14 @@ BEGIN
     RETURNING c.attempts INTO failures;
     IF NOT FOUND THEN
         DELETE FROM @extschema@.inbox_claim_1 c
-        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key
+          AND (even_processed OR c.processed_at IS NULL)
         RETURNING c.attempts INTO failures;
     END IF;
     IF NOT FOUND THEN
         DELETE FROM @extschema@.inbox_claim_2 c
-        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key
+          AND (even_processed OR c.processed_at IS NULL)
         RETURNING c.attempts INTO failures;
     END IF;
     is_deleted := FOUND;
@@ -261,7 +282,8 @@ BEGIN
         RETURNING c.attempts INTO failures;
         is_deleted := FOUND;
         IF is_deleted THEN
-            EXECUTE format('DELETE FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
+            EXECUTE format('DELETE FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2',
+                oldest_table)
             USING type, key;
             PERFORM @extschema@._inbox_return_packed(type, key, generation);
         END IF;
@@ -277,7 +299,8 @@ SELECT *, 2 FROM @extschema@.inbox_claim_2
 UNION ALL
 SELECT *, 3 FROM @extschema@.inbox_claim_kept;
 COMMENT ON VIEW @extschema@._inbox_plain_claim IS
-    'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
+    'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in '
+    'place 3';
 
 -- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring

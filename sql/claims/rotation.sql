@@ -1,8 +1,10 @@
 -- Rotates the ring, and empties the tables of expired claims.
+-- Access: operator.
 
 -- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
--- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
--- is enough that the claims of the other one are packed.
+-- current table must have been in use for half of one, so that rotations come at regular intervals. If the current
+-- table is full, it is enough that the claims of the other one are packed.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
@@ -17,15 +19,16 @@ BEGIN
         END);
 END $$;
 
--- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its claim. Otherwise
--- it would belong to the next claim of the message.
+-- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its
+-- claim. Otherwise it would belong to the next claim of the message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_kept_claims(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= claimed_to);
 END $$;
 
--- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds them in runs.
+-- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds
+-- them in runs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_may_rotate(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -38,20 +41,23 @@ BEGIN
     ELSIF ring.packed_at IS NULL THEN
         RETURN false;
     END IF;
-    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a restore.
+    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a
+    -- restore.
     RETURN @extschema@._inbox_is_visible_to_all(
             (SELECT r.xmin FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation), ring.packed_at)
         AND @extschema@._inbox_packing_is_complete(ring);
 END $$;
 
 -- Returns the runs that nobody needs: expired ones, and those whose claims every snapshot finds in a merged run.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_run[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring)
+RETURNS @extschema@.inbox_claim_run[]
 LANGUAGE plpgsql AS $$
 BEGIN
     -- If the lists differ, only one of the two tables has been restored so far.
     IF ring.runs IS DISTINCT FROM @extschema@._inbox_ready_runs() THEN
         RETURN '{}';
-    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN     -- Citus has none, and cannot run the next statement
+    -- Citus has none, and cannot run the next statement.
+    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
         RETURN '{}';
     END IF;
     RETURN ARRAY(
@@ -59,7 +65,8 @@ BEGIN
         WHERE CASE
             WHEN EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources))
                 THEN false     -- a new run could take its table
-            WHEN @extschema@._inbox_has_expired(r.claimed_to) THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
+            WHEN @extschema@._inbox_has_expired(r.claimed_to)
+                THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
             ELSE r.state = 'REPLACED' AND @extschema@._inbox_is_visible_to_all(r.xmin, r.changed_at) AND NOT EXISTS (
                 SELECT FROM @extschema@.inbox_claim_run m
                 WHERE m.state = 'READY' AND m.claimed_from <= r.claimed_from AND m.claimed_to >= r.claimed_to
@@ -68,7 +75,8 @@ BEGIN
 END $$;
 
 -- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_ring
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring)
+RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();     -- all claims were committed before this
@@ -84,7 +92,8 @@ BEGIN
         PERFORM @extschema@._inbox_empty_table(oldest);
         DELETE FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-            SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
+            SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
         ring.generation := ring.generation + 1;
         ring.oldest_sealed_at := ring.sealed_at;
         ring.sealed_at := now;
@@ -95,7 +104,8 @@ BEGIN
     RETURN ring;
 END $$;
 
--- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether it has rotated.
+-- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether
+-- it has rotated.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
     seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -109,7 +119,8 @@ BEGIN
     FOREACH run IN ARRAY old_runs LOOP
         DELETE FROM @extschema@.inbox_claim_run r
         WHERE r = run AND (r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to))
-          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
         IF FOUND THEN
             PERFORM @extschema@._inbox_empty_table(('@extschema@.inbox_packed_' || run.id)::regclass);
             ring.runs := @extschema@._inbox_ready_runs();
@@ -125,8 +136,9 @@ BEGIN
     RETURN ring.generation > seen.generation;
 END $$;
 
--- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If it has locked the
--- ring, new claims wait until this transaction ends. The arguments are the columns of inbox_housekeeping_status.
+-- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If
+-- it has locked the ring, new claims wait until this transaction ends. The arguments are the columns of
+-- inbox_housekeeping_status.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
     INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
@@ -141,10 +153,11 @@ BEGIN
     rotated := false;
     has_locked := false;
     IF NOT rotates AND cardinality(old_runs) = 0
-        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL     -- a new salt would hide the packed claims
-        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the longest timeout is
-        -- stuck, and waiting for it again would only stall the others.
-        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
+        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL  -- a new salt would hide the packed claims
+        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the
+        -- longest timeout is stuck, and waiting for it again would only stall the others.
+        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h
+            WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
     THEN
         RETURN;
     END IF;
@@ -175,11 +188,12 @@ LANGUAGE plpgsql AS $$
 DECLARE
     ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
     claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
-    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();     -- false during a restore
+    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();  -- false during a restore
     removed        bigint;
 BEGIN
     DELETE FROM @extschema@.inbox_claim_returned b
-    WHERE has_all_runs AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    WHERE has_all_runs
+      AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
     WITH expired AS (
         DELETE FROM @extschema@.inbox_claim_kept c
         WHERE c.ctid = ANY (ARRAY(
@@ -188,7 +202,8 @@ BEGIN
         RETURNING c.consumer, c.message_id),
     skipped AS (
         DELETE FROM @extschema@.sequenced_message m USING expired e
-        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED')
+        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL
+          AND m.state = 'SKIPPED')
     SELECT count(*) INTO removed FROM expired;
     RETURN removed;
 END $$;

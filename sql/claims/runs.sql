@@ -1,6 +1,8 @@
 -- The tables of runs: allocates, writes and verifies them.
+-- Access: operator.
 
 -- Returns what inbox_claim_ring stores about the runs.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 BEGIN
@@ -14,11 +16,13 @@ END $$;
 -- Returns the tables that no run uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
 LANGUAGE sql AS $$
-    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
+    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i
+        WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
 
--- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate, and a parallel
--- pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a transaction releases its locks one
--- by one, so the consumer that has just left the gate gets 20 ms to let go of this table, too.
+-- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate,
+-- and a parallel pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a
+-- transaction releases its locks one by one, so the consumer that has just left the gate gets 20 ms to let go of this
+-- table, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -43,7 +47,8 @@ BEGIN
     EXECUTE format('TRUNCATE %s', claims);
 END $$;
 
--- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run that is gone.
+-- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run
+-- that is gone.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -56,8 +61,9 @@ BEGIN
     RETURN run;
 END $$;
 
--- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
--- then it always fits into a block and leaves no room for another one, and the compiled code finds it without the index.
+-- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page
+-- should have 500 hashes: then it always fits into a block and leaves no room for another one, and the compiled code
+-- finds it without the index.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -74,26 +80,30 @@ BEGIN
 END $$;
 
 -- Whether all claims that were made until this time have expired.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
 END $$;
 
--- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete. Nobody needs
--- those of an expired run, and a dump may lack them.
+-- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete.
+-- Nobody needs those of an expired run, and a dump may lack them.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lacks_claims(run @extschema@.inbox_claim_run) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     stored bigint;
 BEGIN
-    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id) INTO stored;
+    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id)
+        INTO stored;
     RETURN stored < run.claims AND NOT @extschema@._inbox_has_expired(run.claimed_to);
 END $$;
 
--- The same question for a step of housekeeping, which must not read gigabytes. For a run of more than 16 MB, it is enough that the
--- pages exist that the step needs: by default the last one written, which a restore loads last.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
+-- The same question for a step of housekeeping, which must not read gigabytes. For a run of more than 16 MB, it is
+-- enough that the pages exist that the step needs: by default the last one written, which a restore loads last.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(
+    run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -101,7 +111,8 @@ DECLARE
 BEGIN
     IF run.pages > 2000 THEN
         last := least(last, coalesce(run.merged * run.pages / run.slices, run.pages) - 1);
-        EXECUTE format('SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
+        EXECUTE format(
+            'SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
         INTO has_pages USING coalesce(first, last), last;
     END IF;
     RETURN has_pages OR NOT @extschema@._inbox_lacks_claims(run);

@@ -1,15 +1,19 @@
 -- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
 --
 --     claim of                in the ring             in sequential_inbox_idempotence
---     ---------------------   ---------------------   ------------------------------------------------------------------
+--     ---------------------   ---------------------
+-- ------------------------------------------------------------------
 --     a plain consumer        under its name          no
 --     a sequence that ends    no                      yes, and it is deleted with its instance
---     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive claim_retention
+--     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive
+-- claim_retention
 --
--- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A declaration
--- can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which then only has old claims.
+-- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A
+-- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
+-- then only has old claims.
 --
--- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its name.
+-- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
+-- name.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
@@ -33,7 +37,8 @@ BEGIN
     PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
     IF @extschema@._inbox_is_stream_name(consumer) THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            'consumer must not begin with the control character U+0001', 'Such names are reserved for the claims of streams.',
+            'consumer must not begin with the control character U+0001',
+            'Such names are reserved for the claims of streams.',
             'Choose another name.');
     END IF;
 END $$;
@@ -46,14 +51,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.seq
 LANGUAGE sql IMMUTABLE AS $$
 SELECT CASE
     WHEN (declared).name IS NULL THEN type
-    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream) THEN @extschema@._inbox_stream_name(type)
+    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream)
+        THEN @extschema@._inbox_stream_name(type)
 END $$;
 
 -- A position stream remembers ids for the longer of its retention and claim_retention.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    RETURN declared.ordering = 'position' AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
+    RETURN declared.ordering = 'position'
+        AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
 END $$;
 
 -- Returns the instance that has claimed a message. The ring does not know it.
@@ -61,11 +68,13 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claiming_instance(type text, key t
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN (
-        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key);
+        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id = key);
 END $$;
 
 -- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
@@ -73,7 +82,8 @@ BEGIN
     IF declared.name IS NOT NULL THEN
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
         IF FOUND AND current_setting('transaction_isolation') <> 'read committed' THEN
-            PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+            PERFORM FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         END IF;
     END IF;
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
@@ -86,22 +96,28 @@ DECLARE
     name text;
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        IF @extschema@._inbox_is_stream_name(name) AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL THEN
+        IF @extschema@._inbox_is_stream_name(name)
+            AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
+        THEN
             RETURN true;
-        ELSIF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stream_name(name) THEN
+        ELSIF current_setting('transaction_isolation') = 'read committed'
+            AND NOT @extschema@._inbox_is_stream_name(name)
+        THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
             RETURN true;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
             RETURN true;
         END IF;
-        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer one. Deleted, the
-        -- row still makes later deliveries wait. They then find the caller's claim, so only one side needs to take both names.
+        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
+        -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
+        -- needs to take both names.
         PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
     END LOOP;
     RETURN false;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -110,7 +126,8 @@ DECLARE
 BEGIN
     IF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         -- This raises 40001 if the claim was given back after the snapshot.
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key
+        FOR KEY SHARE;
         IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
             RETURN false;
         ELSIF purpose <> 'claimed' AND NOT @extschema@._inbox_outlives_ring(declared) THEN
@@ -119,23 +136,29 @@ BEGIN
     ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN
         RETURN false;
     END IF;
-    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
-    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key, instance, processed)
+    INSERT INTO @extschema@.sequential_inbox_idempotence (
+        message_type, idempotence_id, sequence_instance_id, processed_at)
+    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key,
+        instance, processed)
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
--- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
+-- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
+-- back).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
 LANGUAGE sql AS $$
 SELECT CASE
-    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key) ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
+    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key)
+        ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
--- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as "failures". The ring
--- does not know either for a stream: there, the claim is only deleted if the caller knows that the message "is_unfinished".
+-- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
+-- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
+-- message "is_unfinished".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -146,7 +169,8 @@ DECLARE
 BEGIN
     IF declared.name IS NOT NULL THEN
         DELETE FROM @extschema@.sequential_inbox_idempotence c
-        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance AND c.processed_at IS NULL
+        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance
+          AND c.processed_at IS NULL
         RETURNING c.attempts INTO failures;
     END IF;
     is_deleted := FOUND;
@@ -158,7 +182,8 @@ BEGIN
 END $$;
 
 -- Deletes a claim even if its message is processed. Returns whether the ring had it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
@@ -182,15 +207,16 @@ BEGIN
     claimed := ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
-          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c
+              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
     IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
     RETURN claimed;
 END $$;
 
--- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it for a
--- whole retention from now on.
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
+-- table keeps it for a whole retention from now on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -200,22 +226,24 @@ BEGIN
     FOREACH key IN ARRAY ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
-            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+            SELECT true FROM @extschema@._inbox_plain_claim c
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
     LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
     END LOOP;
 END $$;
 
--- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow and leaves a row in
--- inbox_claim_returned, and a busy inbox packs within minutes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
+-- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow
+-- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed text[];
 BEGIN
-    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the current table. An
-    -- older snapshot could miss that rotation.
+    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
+    -- current table. An older snapshot could miss that rotation.
     IF current_setting('transaction_isolation') = 'read committed'
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
@@ -230,8 +258,10 @@ BEGIN
     END IF;
 END $$;
 
--- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
+-- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
+-- never packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
+    declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -239,26 +269,31 @@ DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
     IF declared.name IS NOT NULL THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
     IF FOUND OR ring_name IS NULL THEN
         RETURN;
     ELSIF with_time THEN
-        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]), @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
     ELSE
         PERFORM @extschema@._inbox_renew_old_claims(ring_name, ARRAY[key], stored_since);
     END IF;
 END $$;
 
 -- Keeps the number of failures in a claim, for the next failure.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT is_plain THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures WHERE c.message_type = type AND c.idempotence_id = key;
+        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures
+        WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
     IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_update_plain_claim(CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
+        PERFORM @extschema@._inbox_update_plain_claim(
+            CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
     END IF;
 END $$;
 
@@ -276,8 +311,8 @@ BEGIN
 END $$;
 
 -- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
--- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that only looks
--- like a new one.
+-- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that
+-- only looks like a new one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -291,7 +326,9 @@ EXCEPTION
 END $$;
 
 -- Whether this transaction has written the claim of a message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
@@ -315,27 +352,32 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
+        OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
 END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text) RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text)
+RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     name text;
 BEGIN
     FOREACH name IN ARRAY @extschema@._inbox_names_of(type) LOOP
         kind := CASE name WHEN type THEN 'consumer' ELSE 'sequence' END;
-        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
+        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to
+            FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
             CONTINUE WHEN kind = 'sequence' AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL;
-            CONTINUE WHEN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
+            CONTINUE WHEN EXISTS (
+                SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
             RETURN NEXT;
         END LOOP;
     END LOOP;
 END $$;
 
--- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its instance
--- would be a duplicate, although nobody has handled it.
+-- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its
+-- instance would be a duplicate, although nobody has handled it.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -344,7 +386,8 @@ BEGIN
     FOR unfinished IN
         SELECT @extschema@._inbox_stream_name(m.message_type) AS ring_name, m.idempotence_id AS key
         FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name
+            AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
         WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
     LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);
@@ -357,7 +400,8 @@ BEGIN
         CREATE OR REPLACE TRIGGER sequence_instance_give_back BEFORE DELETE ON @extschema@.sequence_instance
             FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_give_back_claims();
     ELSIF EXISTS (
-        SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
+        SELECT FROM pg_trigger t
+        WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
     THEN
         DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;

@@ -1,25 +1,31 @@
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
--- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+-- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
+-- ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+    RETURN @extschema@._inbox_insert_plain_claims(
+        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
 END $$;
 
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[])
+RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
+            ORDER BY c.idempotence_id LIMIT 1) AND (
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = k.id));
 END $$;
 
--- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR over a query: its
--- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
+-- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR
+-- over a query: its cursor would get flat copies of the arrays, in which each subscript walks through all elements
+-- before it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -29,12 +35,16 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It keeps the gate of
--- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It
+-- keeps the gate of the ring, so a claim that it does not find can only appear under the unique key that
+-- _inbox_insert_claims() uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
+    declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
+RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    claimed boolean[] := array_fill(
+        CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
     type    text;
     ids     text[];
     known   text[];
@@ -60,7 +70,8 @@ BEGIN
 END $$;
 
 -- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[]) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[])
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -70,8 +81,10 @@ BEGIN
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
         PERFORM FROM unnest(ids) AS k (id)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
-            (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
-            (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
+            (SELECT true FROM @extschema@.sequential_inbox_idempotence c
+                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+            (SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
         IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
             RETURN true;
         END IF;
@@ -79,14 +92,16 @@ BEGIN
     RETURN false;
 END $$;
 
--- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those whose state is
--- PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
+-- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
+-- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
+    declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    in_ring boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    in_ring boolean := declared.name IS NULL
+        OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
     type    text;
     ids     text[];
 BEGIN
@@ -95,7 +110,8 @@ BEGIN
         PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
     END LOOP;
     IF NOT in_ring OR @extschema@._inbox_outlives_ring(declared) THEN
-        INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
+        INSERT INTO @extschema@.sequential_inbox_idempotence (
+            message_type, idempotence_id, sequence_instance_id, processed_at)
         SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
         FROM unnest(ns, states) AS p (n, state)
         WHERE @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence')
@@ -104,7 +120,9 @@ BEGIN
 END $$;
 
 -- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(
+    declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
@@ -112,12 +130,14 @@ DECLARE
 BEGIN
     -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
     FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
     END LOOP;
     PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
     type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
 LANGUAGE plpgsql AS $$
@@ -125,7 +145,8 @@ DECLARE
     old text[];
 BEGIN
     SELECT CASE WHEN count(*) = batch_size THEN max(c.idempotence_id) END,
-        array_agg(c.idempotence_id) FILTER (WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
+        array_agg(c.idempotence_id)
+            FILTER (WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
             SELECT FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL))
     INTO last, old
@@ -136,14 +157,17 @@ BEGIN
         LIMIT batch_size) AS c;
     -- The range limits the index scan if the plan uses "= ANY" only as a filter.
     DELETE FROM @extschema@.sequential_inbox_idempotence c
-    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)] AND c.idempotence_id = ANY (old)
+    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)]
+      AND c.idempotence_id = ANY (old)
       AND coalesce(c.processed_at, c.created_at) < claimed_before;
     GET DIAGNOSTICS removed = ROW_COUNT;
 END $$;
 
--- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim in this table.
--- Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of a round through all ids.
--- Returns whether a tenth of those had expired: then another call pays off, and so expired rows never take more than about that share.
+-- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim
+-- in this table. Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of
+-- a round through all ids. Returns whether a tenth of those had expired: then another call pays off, and so expired
+-- rows never take more than about that share.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -160,13 +184,15 @@ BEGIN
         LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
         LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
         WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
-          AND (t.message_type IS NOT NULL OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
+          AND (t.message_type IS NOT NULL
+              OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
         ORDER BY 1
     LOOP
         part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         CONTINUE WHEN part.last IS NULL;
-        part := @extschema@._inbox_expire_claim_range(stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
+        part := @extschema@._inbox_expire_claim_range(
+            stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
         ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;

@@ -2,33 +2,41 @@
 
 -- The claims that know their instance.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c;
 COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
 
--- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from the message.
+-- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
+-- the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
 SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
     coalesce(c.processed_at, CASE WHEN m.id IS NULL THEN c.claimed_at END) AS processed_at
 FROM @extschema@._inbox_plain_claim c
-LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2) AND c.consumer = chr(1) || m.message_type
+LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
+    AND c.consumer = chr(1) || m.message_type
     AND m.idempotence_id = c.message_id AND num_nonnulls(m.sequence_instance_id) = 1
 WHERE c.consumer ^@ chr(1)
-  AND (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (c.place = 3
+      OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id)
+          IS NULL)
   AND (SELECT true FROM @extschema@.sequential_inbox_idempotence o
        WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL;
 COMMENT ON VIEW @extschema@._inbox_stream_claim IS 'internal';
 
--- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These views
--- call no function, so that SELECT on inbox_claims is enough to read it.
+-- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These
+-- views call no function, so that SELECT on inbox_claims is enough to read it.
 CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
-SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2, c.created_at AS claimed_at,
+SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2,
+    c.created_at AS claimed_at,
     NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
 SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
 FROM @extschema@._inbox_plain_claim c
 WHERE NOT c.consumer ^@ chr(1)
-  AND (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (c.place = 3
+      OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id)
+          IS NULL)
 UNION ALL
 SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
 COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
@@ -45,7 +53,8 @@ FROM (
     UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
 JOIN @extschema@._inbox_stream_claim c ON c.name = chr(1) || t.message_type;
 COMMENT ON VIEW @extschema@.inbox_claims IS
-    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has '
+    'their number';
 COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
 COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
 COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
@@ -53,14 +62,16 @@ COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was c
 COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
 COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
 COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with '
+    'inbox_claim()';
 
 -- A loose index scan: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
 WITH RECURSIVE consumer (name) AS (
     SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
     UNION ALL
-    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c WHERE c.name IS NOT NULL)
+    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c
+    WHERE c.name IS NOT NULL)
 SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
 COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
 COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';

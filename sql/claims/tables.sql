@@ -1,7 +1,7 @@
 -- The tables of the claim ring and of packed claims.
 
--- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the other two are
--- sealed. See ring.sql.
+-- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the
+-- other two are sealed. See ring.sql.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     consumer     text COLLATE "C" NOT NULL,
     message_id   text COLLATE "C" NOT NULL,
@@ -11,7 +11,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     attempts     integer,
     PRIMARY KEY (consumer, message_id)
 );
-COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
@@ -21,11 +22,13 @@ COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
 COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
-COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
 
--- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at all
--- means generation 0, too.
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at
+-- all means generation 0, too.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
     generation       bigint PRIMARY KEY,
     sealed_at        timestamptz NOT NULL,
@@ -47,10 +50,12 @@ ALTER TABLE @extschema@.inbox_claim_ring
     ADD COLUMN IF NOT EXISTS packed_claims bigint;
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
     'consumer and message id of the last claim in the table that is emptied next that has been packed';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS
+    'when the last claim of this table was packed; NULL: not yet';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_claims IS 'how many claims of this table have been packed';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS
+    'id, generation and pages of each run that a claim must read; NULL: there is none';
 
 -- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
@@ -62,12 +67,17 @@ COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of som
 DO $$
 BEGIN
     -- Citus cannot do this in an upgrade.
-    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes') THEN
+    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a
+        WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes')
+    THEN
         ALTER TABLE @extschema@.inbox_packed_0 ALTER hashes SET STORAGE PLAIN;
     END IF;
     FOR i IN 0 .. 19 LOOP
-        EXECUTE format('CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', i);
-        EXECUTE format('COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
+        EXECUTE format(
+            'CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)',
+            i);
+        EXECUTE format(
+            'COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
     END LOOP;
 END $$;
 
@@ -87,7 +97,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
 COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS 'the generation of the ring in which the newest of the claims were made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS
+    'the generation of the ring in which the newest of the claims were made';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
@@ -103,11 +114,13 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
 );
 COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
 COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
-COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not count in runs of an older generation of the ring';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS
+    'it does not count in runs of an older generation of the ring';
 
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
-COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+COMMENT ON TABLE @extschema@.inbox_claim_kept IS
+    'Old claims with more than their key: attributes, attempts, or the time of processing';
 
 -- Each housekeeping inserts a row and deletes the others. With an UPDATE, concurrent calls would wait for each other.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
@@ -115,8 +128,10 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
     gate_failures integer NOT NULL,
     gate_holders  text[]
 );
-COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS 'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
+COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS
+    'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.ran_at IS 'when the call ended';
-COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS 'how many attempts in a row to lock the ring and its tables have failed';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS
+    'how many attempts in a row to lock the ring and its tables have failed';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
     'the virtual transactions that had claims when an attempt with the longest timeout began';

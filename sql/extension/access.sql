@@ -1,12 +1,13 @@
--- The privileges of roles must not be initial ones, or a dump would lack them. Default privileges, a move from inbox.sql and older
--- upgrades make them so. They are revoked inside the script, and granted again outside of it.
+-- The privileges of roles must not be initial ones, or a dump would lack them. Default privileges, a move from
+-- inbox.sql and older upgrades make them so. They are revoked inside the script, and granted again outside of it.
 DO $$
 DECLARE
-    -- pg_dump calls the first of these, and that calls the others. They are for PUBLIC, because a backup role has no EXECUTE
-    -- privileges. They show nothing that their caller cannot read without them.
+    -- pg_dump calls the first of these, and that calls the others. They are for PUBLIC, because a backup role has no
+    -- EXECUTE privileges. They show nothing that their caller cannot read without them.
     for_dumps text[] := ARRAY(
         SELECT o.target FROM @extschema@._inbox_objects() o
-        WHERE o.name IN ('_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings'));
+        WHERE o.name IN (
+            '_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings'));
     affected  text[];
     grants    text[];
     everybody text;

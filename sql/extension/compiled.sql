@@ -1,11 +1,12 @@
 -- Functions of the compiled library. uncompiled.sql has the same functions in SQL.
 --
--- The number at the end of a symbol stands for the contract between this script and the library. A change of an argument, of a
--- result, of an SQL function that the library calls, or of the tables that it reads needs a new number:
+-- The number at the end of a symbol stands for the contract between this script and the library. A change of an
+-- argument, of a result, of an SQL function that the library calls, or of the tables that it reads needs a new number:
 --
---   * A newer library keeps the old symbols. So it works with an older script until somebody runs ALTER EXTENSION ... UPDATE.
---   * After that, older connections still have the old library. It lacks the new symbols, so they get an error. With the old
---     symbols, they would follow the old rules: 0.3.0 would claim a message again whose claim is packed.
+--   * A newer library keeps the old symbols. So it works with an older script until somebody runs ALTER EXTENSION ...
+--     UPDATE.
+--   * After that, older connections still have the old library. It lacks the new symbols, so they get an error. With
+--     the old symbols, they would follow the old rules: 0.3.0 would claim a message again whose claim is packed.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_5_wrapper';
@@ -23,7 +24,8 @@ LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
     'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
@@ -42,7 +44,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_5_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
+    'in_flight';
 
 -- Does _inbox_find_in_ring(). NULL: SQL must do it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
@@ -54,7 +57,8 @@ LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_find_5_wrapper';
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_is_stored_3_wrapper';
 
--- Whether an instance stores a message in this state, or in any. The instance of a plain consumer is NULL and stores none.
+-- Whether an instance stores a message in this state, or in any. The instance of a plain consumer is NULL and stores
+-- none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stores(instance bigint, message_state text DEFAULT NULL) RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_stores_3_wrapper';
 

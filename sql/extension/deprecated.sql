@@ -8,7 +8,8 @@ COMMENT ON VIEW @extschema@.buffered_message IS 'deprecated: use sequenced_messa
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_status()
 RETURNS TABLE (preloaded boolean, housekeeping boolean, housekeeping_interval interval, housekeeping_batch_size integer,
-    housekeeping_databases text[], claim_retention interval, dead_letter_retention interval, rotation_lock_timeout interval,
+    housekeeping_databases text[], claim_retention interval, dead_letter_retention interval,
+    rotation_lock_timeout interval,
     notify boolean, next_rotation_at timestamptz)
 LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     SELECT s.preloaded, s.housekeeping, s.housekeeping_interval, s.housekeeping_batch_size, s.housekeeping_databases,

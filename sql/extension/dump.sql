@@ -1,7 +1,8 @@
 -- What pg_dump saves of the extension: all tables, except the filter and the status of housekeeping.
 
--- The dump condition of a table that housekeeping truncates. Returns true, or makes the dump fail if the table was emptied after its
--- snapshot although the dump needs the claims. Housekeeping waits for the snapshots that it can see, but not every standby reports them.
+-- The dump condition of a table that housekeeping truncates. Returns true, or makes the dump fail if the table was
+-- emptied after its snapshot although the dump needs the claims. Housekeeping waits for the snapshots that it can see,
+-- but not every standby reports them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_dump(claims regclass) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
@@ -18,10 +19,12 @@ BEGIN
         UNION ALL
         SELECT 'inbox_claim_' || (r.generation + v.ahead) % 3, v.sealed_at
         FROM (SELECT o.* FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS r
-        CROSS JOIN LATERAL (VALUES (0, now()), (1, CASE WHEN r.packed_at IS NULL THEN r.oldest_sealed_at END), (2, r.sealed_at))
+        CROSS JOIN LATERAL (
+            VALUES (0, now()), (1, CASE WHEN r.packed_at IS NULL THEN r.oldest_sealed_at END), (2, r.sealed_at))
             AS v (ahead, sealed_at)) AS t (name, claimed_to)
     WHERE ('@extschema@.' || t.name)::regclass = claims;
-    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval THEN
+    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval
+    THEN
         RAISE serialization_failure USING
             MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this dump', claims),
             DETAIL = 'The dump would lack claims.',

@@ -1,42 +1,54 @@
 -- The filter of sealed claims.
+-- Access: operator.
 
--- The filter of sealed claims. Most messages are new, so the library would search the indexes of both sealed tables for nothing. The
--- filter has a short hash of each claim: if that of a message is missing, neither table has its claim. If there is no filter since the
--- last rotation, the library searches the indexes.
+-- The filter of sealed claims. Most messages are new, so the library would search the indexes of both sealed tables for
+-- nothing. The filter has a short hash of each claim: if that of a message is missing, neither table has its claim. If
+-- there is no filter since the last rotation, the library searches the indexes.
 --
 -- The filter is no data: it is not dumped or replicated, and a crash empties it. Claims do not wait for its lock.
-CREATE UNLOGGED TABLE IF NOT EXISTS @extschema@._inbox_filter (page bytea NOT NULL) WITH (fillfactor = 10, autovacuum_enabled = off);
+CREATE UNLOGGED TABLE IF NOT EXISTS @extschema@._inbox_filter (page bytea NOT NULL) WITH (
+    fillfactor = 10, autovacuum_enabled = off);
 ALTER TABLE @extschema@._inbox_filter ALTER page SET STORAGE PLAIN;
 COMMENT ON TABLE @extschema@._inbox_filter IS 'internal';
-COMMENT ON COLUMN @extschema@._inbox_filter.page IS 'time of the last rotation, number of pages, number of this page, and sorted hashes of 4 bytes';
+COMMENT ON COLUMN @extschema@._inbox_filter.page IS
+    'time of the last rotation, number of pages, number of this page, and sorted hashes of 4 bytes';
 
--- Makes the filter after a rotation. Returns false if there is nothing to do, or if another transaction is in the way. The library finds a
--- page by its number, so each page has a block of its own.
+-- Makes the filter after a rotation. Returns false if there is nothing to do, or if another transaction is in the way.
+-- The library finds a page by its number, so each page has a block of its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
 LANGUAGE plpgsql SET lock_timeout TO '100ms' AS $$
 DECLARE
     ring   @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
-    sealed regclass[] := ARRAY['@extschema@.inbox_claim_' || (ring.generation + 1) % 3, '@extschema@.inbox_claim_' || (ring.generation + 2) % 3];
+    sealed regclass[] := ARRAY['@extschema@.inbox_claim_' || (ring.generation + 1) % 3,
+        '@extschema@.inbox_claim_' || (ring.generation + 2) % 3];
 BEGIN
     IF isfinite(ring.sealed_at) IS NOT TRUE     -- there was no rotation
-        OR (SELECT count(*) FROM @extschema@.inbox_claim_ring) > 1     -- one row is from a dump, which may not be restored completely
-        OR EXISTS (SELECT FROM @extschema@._inbox_filter f WHERE substring(f.page FOR 8) = timestamptz_send(ring.sealed_at))
+        -- One row is from a dump, which may not be restored completely.
+        OR (SELECT count(*) FROM @extschema@.inbox_claim_ring) > 1
+        OR EXISTS (SELECT FROM @extschema@._inbox_filter f
+            WHERE substring(f.page FOR 8) = timestamptz_send(ring.sealed_at))
         -- Larger tables take too long.
-        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND least(512 * 1048576, @extschema@._inbox_statement_timeout() * 4096)
+        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND least(
+            512 * 1048576, @extschema@._inbox_statement_timeout() * 4096)
                 -- A table gets a new file when it is emptied. While it has its first one, a dump may be filling it.
-                OR bool_or(pg_relation_size(s.id) > 0 AND pg_relation_filenode(s.id) = s.id) FROM unnest(sealed) AS s (id))
+                OR bool_or(pg_relation_size(s.id) > 0 AND pg_relation_filenode(s.id) = s.id)
+                    FROM unnest(sealed) AS s (id))
         OR @extschema@._inbox_enter_ring() <> ring.generation
-        OR NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3))     -- only dead rows
+        -- Only dead rows.
+        OR NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3))
     THEN
         RETURN false;
     END IF;
     TRUNCATE @extschema@._inbox_filter;
     INSERT INTO @extschema@._inbox_filter (page)
-    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page) || string_agg(DISTINCT h.hash, '' ORDER BY h.hash)
+    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page)
+        || string_agg(DISTINCT h.hash, '' ORDER BY h.hash)
     FROM (
-        SELECT c.pages, ((c.hash >> 32 & 4294967295) * c.pages >> 32)::integer AS page, substring(int8send(c.hash) FROM 5) AS hash
+        SELECT c.pages, ((c.hash >> 32 & 4294967295) * c.pages >> 32)::integer AS page,
+            substring(int8send(c.hash) FROM 5) AS hash
         FROM (
-            SELECT hashtextextended(p.message_id, hashtextextended(p.consumer, 0)) AS hash, (count(*) OVER () / 1700 + 1)::integer AS pages
+            SELECT hashtextextended(p.message_id, hashtextextended(p.consumer, 0)) AS hash,
+                (count(*) OVER () / 1700 + 1)::integer AS pages
             FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3)) AS c) AS h
     GROUP BY h.pages, h.page ORDER BY h.page;
     RETURN true;

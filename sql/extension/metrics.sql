@@ -1,16 +1,21 @@
 -- The metrics that only the library knows: its version, and its counters in shared memory.
+-- Access: monitor.
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     PERFORM @extschema@._inbox_read_parameter('preloaded');     -- loads the library, which defines its version
     RETURN QUERY
         SELECT 'sequential_inbox_info',
-            jsonb_build_object('extension', e.extversion, 'library', current_setting('sequential_inbox.version', true)), 1
+            jsonb_build_object('extension', e.extversion, 'library', current_setting('sequential_inbox.version', true)),
+            1
         FROM pg_extension e WHERE e.extname = 'sequential_inbox'
         UNION ALL
         SELECT x.metric,
-            jsonb_strip_nulls(jsonb_build_object(CASE c.kind WHEN 'consumer' THEN 'consumer' ELSE 'message_type' END, c.name)) || x.label,
+            jsonb_strip_nulls(
+                jsonb_build_object(CASE c.kind WHEN 'consumer' THEN 'consumer' ELSE 'message_type' END, c.name))
+                    || x.label,
             x.value
         FROM @extschema@.inbox_stat_counters(missing_ok => true) c
         CROSS JOIN LATERAL (VALUES

@@ -22,7 +22,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_counters(missing_ok boolean DE
     LANGUAGE c STABLE PARALLEL SAFE ROWS 100
     AS 'MODULE_PATHNAME', 'inbox_stat_counters_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_stat_counters(boolean) IS
-    'returns the rows of inbox_stat; without shared_preload_libraries, raises an error, or returns no row with missing_ok';
+    'returns the rows of inbox_stat; without shared_preload_libraries, raises an error, or returns no row with '
+    'missing_ok';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_reset(all_databases boolean DEFAULT false) RETURNS void
     LANGUAGE c VOLATILE PARALLEL UNSAFE
@@ -33,7 +34,8 @@ COMMENT ON FUNCTION @extschema@.inbox_stat_reset(boolean) IS
 CREATE OR REPLACE VIEW @extschema@.inbox_stat AS
     SELECT * FROM @extschema@.inbox_stat_counters();
 COMMENT ON VIEW @extschema@.inbox_stat IS
-    'What the functions have returned since the server started, by consumer and message type; needs shared_preload_libraries';
+    'What the functions have returned since the server started, by consumer and message type; needs '
+    'shared_preload_libraries';
 COMMENT ON COLUMN @extschema@.inbox_stat.kind IS
     'consumer, sequence, or others: all further names of all databases';
 COMMENT ON COLUMN @extschema@.inbox_stat.name IS 'the consumer, or the message type';

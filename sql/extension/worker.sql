@@ -1,9 +1,10 @@
 -- The background worker.
+-- Access: operator.
 
 INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
 
--- Does one batch of housekeeping for the background worker. Returns whether there is more to do. In the first three rounds
--- after the installation, does nothing: a dump may be in the middle of being restored, table by table.
+-- Does one batch of housekeeping for the background worker. Returns whether there is more to do. In the first three
+-- rounds after the installation, does nothing: a dump may be in the middle of being restored, table by table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_work() RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -14,8 +15,8 @@ DECLARE
     is_due     boolean;
     more       boolean;
 BEGIN
-    -- "singleton" uses the index. The cost of reading the table would make Postgres compile the query, because enable_seqscan
-    -- is off.
+    -- "singleton" uses the index. The cost of reading the table would make Postgres compile the query, because
+    -- enable_seqscan is off.
     SELECT now >= greatest(w.next_run_at, w.installed_at + 3 * pause) INTO is_due
     FROM @extschema@.inbox_worker_status w WHERE w.singleton;
     IF NOT FOUND THEN     -- all tables were truncated

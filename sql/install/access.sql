@@ -1,6 +1,7 @@
 -- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
 
--- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script has dropped.
+-- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script
+-- has dropped.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_former_objects()
 RETURNS TABLE (catalog oid, id oid, name name, column_name name, owner oid, acl aclitem[])
 LANGUAGE sql STABLE AS $$
@@ -20,7 +21,8 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Which access each role had. Three privileges of every version show it, so a single extra grant does not.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses() RETURNS TABLE (grantee oid, access text, is_grantable boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses()
+RETURNS TABLE (grantee oid, access text, is_grantable boolean)
 LANGUAGE sql STABLE AS $$
     SELECT g.grantee, m.access, bool_and(g.is_grantable)
     FROM (VALUES
@@ -56,7 +58,8 @@ $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_grantee(id oid) RETURNS text
 LANGUAGE sql STABLE RETURN CASE id WHEN 0 THEN 'PUBLIC' ELSE id::regrole::text END;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(grantee oid, privilege text, target text, is_grantable boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(
+    grantee oid, privilege text, target text, is_grantable boolean)
 RETURNS text
 LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
     privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
@@ -69,7 +72,8 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     had_access AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_accesses()),
     object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
     -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
-    known (name) AS (SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    known (name) AS (
+        SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
     -- A role that could run internal functions needs those behind each public function that it may call.
     insider AS (
         SELECT h.grantee, h.is_grantable FROM had h JOIN object o ON o.name = h.name AND o.is_internal
@@ -98,8 +102,8 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
         SELECT * FROM @extschema@._inbox_grants()) AS m
 $$;
 
--- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default privileges say.
--- So is a function that was restored without its privileges.
+-- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default
+-- privileges say. So is a function that was restored without its privileges.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -107,7 +111,8 @@ DECLARE
 BEGIN
     PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: Postgres has quoted the names
     FOR statement IN
-        SELECT format('REVOKE ALL ON %s FROM %s', g.target, string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
+        SELECT format('REVOKE ALL ON %s FROM %s', g.target,
+            string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
         FROM @extschema@._inbox_grants() g
         WHERE @extschema@._inbox_grantee(g.grantee) IN ('PUBLIC', 'anon', 'authenticated') AND g.target IN (
             SELECT o.target FROM @extschema@._inbox_objects() o
@@ -139,4 +144,3 @@ BEGIN
             HINT = 'If that is not intended, revoke their privileges as docs/security.md describes.';
     END IF;
 END $$;
-

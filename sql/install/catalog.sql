@@ -1,4 +1,5 @@
--- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left alone.
+-- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left
+-- alone.
 
 -- The name of the schema only appears in front of a dot, where the documented way to rename it finds it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_schema() RETURNS regnamespace
@@ -11,10 +12,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_objects()
 RETURNS TABLE (catalog oid, id oid, name name, kind text, identity text, target text, owner oid, acl aclitem[],
     edition text, access text, is_internal boolean)
 LANGUAGE sql STABLE AS $$
-    SELECT p.tableoid, p.oid, p.proname, k.kind, p.oid::regprocedure::text, format('%s %s', k.kind, p.oid::regprocedure),
+    SELECT p.tableoid, p.oid, p.proname, k.kind, p.oid::regprocedure::text,
+        format('%s %s', k.kind, p.oid::regprocedure),
         p.proowner, p.proacl, f.edition, f.access, f.audience = 'internal'
     FROM @extschema@._inbox_functions() f
-    JOIN pg_proc p ON p.proname = split_part(f.signature, '(', 1)::name AND p.pronamespace = (SELECT @extschema@._inbox_schema())
+    JOIN pg_proc p ON p.proname = split_part(f.signature, '(', 1)::name
+        AND p.pronamespace = (SELECT @extschema@._inbox_schema())
         AND f.signature = format('%s(%s)', p.proname, replace(oidvectortypes(p.proargtypes), '@extschema@.', ''))
     CROSS JOIN LATERAL (SELECT CASE p.prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END) AS k (kind)
     UNION ALL
@@ -24,19 +27,23 @@ LANGUAGE sql STABLE AS $$
     FROM @extschema@._inbox_relations() r
     JOIN pg_class c ON c.relname = r.name::name AND c.relnamespace = (SELECT @extschema@._inbox_schema())
         AND c.relkind::text = CASE r.holds WHEN 'nothing' THEN 'v' WHEN 'ids' THEN 'S' ELSE 'r' END
-    WHERE r.edition = 'both' OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
+    WHERE r.edition = 'both'
+        OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
 $$;
 
--- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored without any.
+-- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored
+-- without any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_installed_internals() RETURNS SETOF regprocedure
 LANGUAGE sql STABLE AS $$
     SELECT p.oid::regprocedure FROM pg_proc p
     WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_'
-      AND (obj_description(p.oid, 'pg_proc') = 'internal' OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
+      AND (obj_description(p.oid, 'pg_proc') = 'internal'
+          OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
 $$;
 
--- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this, so an
--- internal function can change in any way. It also ends with this, when the views and triggers have let go of the rest.
+-- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
+-- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
+-- rest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -55,4 +62,3 @@ BEGIN
         EXECUTE 'DROP ROUTINE ' || unused;
     END LOOP;
 END $$;
-

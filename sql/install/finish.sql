@@ -1,15 +1,16 @@
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.
 --
--- A function with a SET clause is an entry point. Each session plans each of its statements once, and never plans to read a whole
--- table: a table that is small now can be large in a minute.
+-- A function with a SET clause is an entry point. Each session plans each of its statements once, and never plans to
+-- read a whole table: a table that is small now can be large in a minute.
 DO $$
 DECLARE
-    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message needs do
-    -- without "jit = off", because a setting takes time, too. They read few rows.
+    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message
+    -- needs do without "jit = off", because a setting takes time, too. They read few rows.
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_new_claims, _inbox_insert_plain_claims}';
+    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
+        _inbox_insert_new_claims, _inbox_insert_plain_claims}';
     listed   record;
 BEGIN
     FOR listed IN
@@ -31,4 +32,3 @@ BEGIN
     END LOOP;
     PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
 END $$;
-

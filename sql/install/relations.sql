@@ -5,13 +5,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name te
 LANGUAGE sql IMMUTABLE AS $$
 SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
-    ('both', 'state', '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, _inbox_expiry_cursor}'),
+    ('both', 'state',
+        '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, '
+        '_inbox_expiry_cursor}'),
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
-    ('both', 'nothing', '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
+    ('both', 'nothing',
+        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
@@ -19,29 +22,36 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
 ) AS l (edition, holds, names)
 $$;
 
--- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege if its
--- relation or column is new. If a version adds a privilege on an older relation, added_with names an object of that version.
+-- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege
+-- if its relation or column is new. If a version adds a privilege on an older relation, added_with names an object of
+-- that version.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_relation_privileges()
 RETURNS TABLE (access text, privilege text, name text, column_name text, added_with text)
 LANGUAGE sql IMMUTABLE AS $$
 WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19)))
 SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
-    ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
-        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
-        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim, _inbox_plain_claim}', NULL),
+    ('any', 'SELECT',
+        '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
+        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned,
+        inbox_claim_kept,
+        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim,
+        _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', (TABLE packed), NULL),
 
-    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
+    ('monitor', 'SELECT',
+        '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
         inbox_housekeeping_status, inbox_consumers}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
     ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
     ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
-    ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
+    ('consumer', 'INSERT UPDATE DELETE',
+        '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
 
-    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
+    ('operator', 'INSERT UPDATE DELETE',
+        '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'INSERT UPDATE', '{sequence_former_type}', NULL),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
@@ -49,12 +59,14 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
     ('operator', 'INSERT TRUNCATE', (TABLE packed), NULL),
     ('operator', 'SELECT INSERT TRUNCATE', '{_inbox_filter}', NULL)
-) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege), unnest(l.names) AS n (name)
+) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege),
+    unnest(l.names) AS n (name)
 UNION ALL
 SELECT 'consumer', 'UPDATE', 'sequence_type', 'declared_at', 'inbox_check'     -- for FOR SHARE
 UNION ALL     -- everything but payloads, keys and headers
-SELECT 'monitor', 'SELECT', 'sequenced_message', unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
-    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at, rejected_because, forgiven_attempts, label,
+SELECT 'monitor', 'SELECT', 'sequenced_message',
+    unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
+    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at, rejected_because,
+    forgiven_attempts, label,
     is_tombstone, invalid, leased_until, leased_alone}'::text[]), NULL
 $$;
-

@@ -1,4 +1,5 @@
--- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares with this.
+-- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares
+-- with this.
 DO $$
 BEGIN
     PERFORM set_config('inbox_install.snapshot', coalesce(jsonb_agg(o), '[]')::text, true)
@@ -15,4 +16,3 @@ BEGIN
         WHERE c.relnamespace = '@extschema@'::regnamespace AND c.relkind IN ('r', 'v', 'S')
     ) AS o (catalog, id, name, column_name, owner, acl);
 END $$;
-

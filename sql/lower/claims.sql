@@ -29,8 +29,10 @@ COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
-        PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
+    THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+        PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
     END IF;
     IF @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
@@ -39,16 +41,20 @@ BEGIN
     RETURN false;
 END $$;
 
--- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before claims: if a failure
--- is recorded while this waits for the claim, the block gives the claim back, and this begins again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+-- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before
+-- claims: if a failure is recorded while this waits for the claim, the block gives the claim back, and this begins
+-- again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(
+    declared @extschema@.sequence_type, type text, key text, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
 BEGIN
     LOOP
         BEGIN
-            old := (@extschema@._inbox_lock_instance((@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
+            old := (@extschema@._inbox_lock_instance(
+                (@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
             IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance, 'claimed') THEN
                 RETURN false;
             END IF;
@@ -58,13 +64,15 @@ BEGIN
             WHEN SQLSTATE 'IB001' THEN NULL;
         END;
     END LOOP;
-    PERFORM @extschema@._inbox_resolve_failure(type, key, instance), @extschema@._inbox_message_has_passed(old);
+    PERFORM @extschema@._inbox_resolve_failure(type, key, instance);
+    PERFORM @extschema@._inbox_message_has_passed(old);
     RETURN true;
 END $$;
 
 -- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
 -- for a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -80,7 +88,8 @@ BEGIN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
     END IF;
     PERFORM @extschema@._inbox_lock_declarations();
-    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));     -- the type decides where the claim lives
+    -- The type decides where the claim lives.
+    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
     IF @extschema@._inbox_has_line(declared) THEN
         RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
@@ -128,7 +137,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
     PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
     IF jsonb_typeof(attributes) <> 'object' THEN
         PERFORM @extschema@._inbox_raise_invalid(
@@ -143,16 +153,21 @@ COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
-    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY'
+        OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id)
+    THEN
         RETURN false;
-    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN     -- it was put in the meantime
+    -- It was put in the meantime.
+    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN
         PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
         RETURN false;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
-    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED';
+    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL
+      AND m.state = 'SKIPPED';
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS

@@ -11,14 +11,17 @@ DECLARE
     declared @extschema@.sequence_type;
     instance @extschema@.sequence_instance;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id),
-        @extschema@._inbox_check_delay('retry_after', retry_after), @extschema@._inbox_check_content(payload, message_key, headers);
+    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    PERFORM @extschema@._inbox_check_content(payload, message_key, headers);
     IF sequence_instance_id IS NULL THEN
-        PERFORM @extschema@._inbox_check_consumer(message_type), @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
+        PERFORM @extschema@._inbox_check_consumer(message_type);
+        PERFORM @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
         -- A message from inbox_put() belongs to whoever has locked its record.
         IF (@extschema@._inbox_find_message(message_type, idempotence_id, true)).state = 'READY' THEN
             PERFORM FROM @extschema@.sequenced_message m
-            WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id AND m.sequence_instance_id IS NULL FOR UPDATE;
+            WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id
+              AND m.sequence_instance_id IS NULL FOR UPDATE;
             IF NOT FOUND THEN
                 RETURN false;
             END IF;
@@ -29,17 +32,21 @@ BEGIN
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
         IF @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, instance.name, instance.context_id);
+            PERFORM @extschema@._inbox_lock_old_instance(
+                message_type, idempotence_id, instance.name, instance.context_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;
     RETURN @extschema@._inbox_fail(
-        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error, retry_after);
+        declared, instance,
+        @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error,
+        retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
+    message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -47,12 +54,14 @@ DECLARE
     message @extschema@.sequenced_message := opened.message;
 BEGIN
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
-    IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ',')) THEN
+    IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ','))
+    THEN
         PERFORM @extschema@._inbox_raise_processed_here(message_id::text);
     END IF;
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
-        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
+        AND @extschema@._inbox_fail(
+            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';

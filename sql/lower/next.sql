@@ -1,7 +1,8 @@
 -- Handing out stored messages, one for each transaction.
 
 -- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -30,9 +31,11 @@ BEGIN
     RETURN @extschema@._inbox_hand_out(NULL, NULL, message.id, true);
 END $$;
 
--- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction. If there is
--- nothing to hand out, the block is rolled back, so that no lock remains while the message of another instance is processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint) RETURNS @extschema@.sequenced_message
+-- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction.
+-- If there is nothing to hand out, the block is rolled back, so that no lock remains while the message of another
+-- instance is processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint)
+RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     message     @extschema@.sequenced_message;
@@ -95,11 +98,13 @@ BEGIN
         seen := seen || candidate.instance;
     END LOOP;
 
-    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead letters.
+    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead
+    -- letters.
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (undecided) FOR NO KEY UPDATE SKIP LOCKED
     LOOP
-        PERFORM @extschema@._inbox_catch_up(@extschema@._inbox_declaration(instance.name), @extschema@._inbox_lock_instance(instance.id));
+        PERFORM @extschema@._inbox_catch_up(
+            @extschema@._inbox_declaration(instance.name), @extschema@._inbox_lock_instance(instance.id));
     END LOOP;
     RETURN NULL;
 END $$;
@@ -120,7 +125,9 @@ BEGIN
     IF instance IS NULL THEN
         message := @extschema@._inbox_sweep(consumers);
         SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
-    ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED') OR @extschema@._inbox_stores(instance, 'INCOMING') THEN
+    ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')
+        OR @extschema@._inbox_stores(instance, 'INCOMING')
+    THEN
         home := @extschema@._inbox_lock_instance(instance);
         IF NOT home.name = ANY (consumers) THEN
             RETURN;
@@ -130,7 +137,8 @@ BEGIN
 
     IF message.id IS NOT NULL THEN
         -- Tells inbox_fail_message() until the transaction ends, or goes back to an earlier savepoint.
-        PERFORM set_config('inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
+        PERFORM set_config(
+            'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
         RETURN QUERY SELECT
             message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
             message.position, message.attempts, message.payload, message.message_key, message.headers,

@@ -1,7 +1,8 @@
 -- Receiving the messages of declared sequences. Each edition has its own inbox_receive(), which calls _inbox_receive().
 
 -- Returns the declaration of a message type, and checks the arguments of inbox_receive().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text) RETURNS @extschema@.sequence_type
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text)
+RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 DECLARE
     declared @extschema@.sequence_type;
@@ -11,8 +12,10 @@ BEGIN
         PERFORM @extschema@._inbox_check_key('message_type', type, 'idempotence_id', key);
     END IF;
     SELECT s.* INTO declared
-    FROM @extschema@.sequence_type s WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
-    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN     -- the usual case needs one query less
+    FROM @extschema@.sequence_type s
+    WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
+    -- The usual case needs one query less.
+    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN
         declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
     END IF;
     IF declared.name IS NULL THEN
@@ -47,7 +50,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers);
+    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
+        message_type, idempotence_id, position, message_key, headers);
     declared @extschema@.sequence_type;
     verdict  record;
     accepted record;
@@ -55,7 +59,8 @@ BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
         SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
-        FROM @extschema@._inbox_receive_nowait(message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+        FROM @extschema@._inbox_receive_nowait(
+            message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
         RETURN;
     END IF;
     declared := @extschema@._inbox_declaration_for(message_type, idempotence_id, context_id);
@@ -65,12 +70,15 @@ BEGIN
         RETURN;
     END IF;
 
-    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id, @extschema@._inbox_given_position(declared, position), true);
+    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id,
+        @extschema@._inbox_given_position(declared, position), true);
     IF verdict.decision = 'duplicate' THEN
-        SELECT d.* INTO sequence_instance_id, message_id, reason, released FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
+        SELECT d.* INTO sequence_instance_id, message_id, reason, released
+        FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
         accepted := @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
+            verdict.rejected_because, true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
         message_id := accepted.stored;
@@ -85,27 +93,32 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
 RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
-    size      integer := @extschema@._inbox_check_batch(idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
+    size      integer := @extschema@._inbox_check_batch(
+        idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
     results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
     instances bigint[];
     sequences text[];
     rest      integer[];
 BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
-    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type) FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
+    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
+        FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
     IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
         SELECT b.results, b.instances INTO results, instances
         FROM @extschema@._inbox_run_batch(
-            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
+            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids,
+            positions, NULL, NULL, NULL, NULL) AS b;
     END IF;
     rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
     RETURN QUERY
         SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
         FROM (
             SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
-                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n], positions[n]) AS r
+                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n],
+                positions[n]) AS r
             UNION ALL
             SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
         ORDER BY a.n;
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS 'does inbox_receive() for many messages; returns one row for each id, in the same order';
+COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS
+    'does inbox_receive() for many messages; returns one row for each id, in the same order';

@@ -1,5 +1,5 @@
--- Makes an inbox independent of the extension, as a superuser. No data is copied. Run inbox.sql in the same schema next,
--- before any service uses the inbox again.
+-- Makes an inbox independent of the extension, as a superuser. No data is copied. Run inbox.sql in the same schema
+-- next, before any service uses the inbox again.
 DO $$
 DECLARE
     home     regnamespace := (SELECT e.extnamespace FROM pg_extension e WHERE e.extname = 'sequential_inbox');
@@ -11,8 +11,10 @@ BEGIN
     PERFORM set_config('client_min_messages', 'warning', true);
     ALTER EXTENSION sequential_inbox UPDATE;     -- older versions do not list their objects
     -- Parameters of the server do not apply any more.
-    EXECUTE format('UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_lasting_parameter(s.name), s.value)', home);
-    EXECUTE format($q$SELECT array_agg(o.kind || ' IF EXISTS ' || o.identity) FROM %s._inbox_objects() o WHERE o.edition = 'extension'$q$, home)
+    EXECUTE format(
+        'UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_lasting_parameter(s.name), s.value)', home);
+    EXECUTE format($q$SELECT array_agg(o.kind || ' IF EXISTS ' || o.identity) FROM %s._inbox_objects() o
+        WHERE o.edition = 'extension'$q$, home)
     INTO leftover;
     FOR object IN
         SELECT i.type, i.identity
@@ -22,7 +24,8 @@ BEGIN
         WHERE d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e'
           AND i.type IN ('function', 'procedure', 'table', 'view', 'sequence', 'type')
           -- Since PostgreSQL 17, array and row types are members, too. They leave together with their domain or table.
-          AND NOT (i.type = 'type' AND EXISTS (SELECT FROM pg_depend o WHERE (o.classid, o.objid, o.deptype) = (d.classid, d.objid, 'i')))
+          AND NOT (i.type = 'type'
+              AND EXISTS (SELECT FROM pg_depend o WHERE (o.classid, o.objid, o.deptype) = (d.classid, d.objid, 'i')))
     LOOP
         EXECUTE format('ALTER EXTENSION sequential_inbox DROP %s %s', object.type, object.identity);
     END LOOP;

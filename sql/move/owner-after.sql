@@ -18,7 +18,8 @@ BEGIN
     SELECT string_agg(p.oid::regprocedure::text, ', ') INTO obstacle
     FROM pg_proc p
     WHERE p.pronamespace = '@extschema@'::regnamespace
-      AND (p.proname ^@ '_inbox_' OR p.proname IN (SELECT o.name FROM @extschema@._inbox_objects() o WHERE o.catalog = 'pg_proc'::regclass))
+      AND (p.proname ^@ '_inbox_'
+          OR p.proname IN (SELECT o.name FROM @extschema@._inbox_objects() o WHERE o.catalog = 'pg_proc'::regclass))
       AND (p.tableoid, p.oid) NOT IN (SELECT o.catalog, o.id FROM @extschema@._inbox_objects() o);
     IF obstacle IS NOT NULL THEN
         RAISE object_not_in_prerequisite_state USING
@@ -27,11 +28,13 @@ BEGIN
             HINT = 'Superusers could call them by mistake. Drop them. Then try again.';
     END IF;
 
-    FOREACH target IN ARRAY ARRAY(SELECT o.target FROM @extschema@._inbox_objects() o WHERE o.catalog = 'pg_proc'::regclass) LOOP
+    FOREACH target IN ARRAY ARRAY(
+        SELECT o.target FROM @extschema@._inbox_objects() o WHERE o.catalog = 'pg_proc'::regclass) LOOP
         EXECUTE format('ALTER %s OWNER TO CURRENT_USER', target);
     END LOOP;
     -- The role that has installed inbox.sql could do everything.
     PERFORM @extschema@._inbox_close_new_objects();
-    PERFORM @extschema@._inbox_run_outside_script(format('SELECT %s(%L, %L)', '@extschema@.inbox_grant', r.rolname, 'operator')::cstring)
+    PERFORM @extschema@._inbox_run_outside_script(
+        format('SELECT %s(%L, %L)', '@extschema@.inbox_grant', r.rolname, 'operator')::cstring)
     FROM pg_roles r WHERE r.oid = installer AND NOT r.rolsuper;
 END $$;

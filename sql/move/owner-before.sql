@@ -1,5 +1,6 @@
--- Superusers, such as the background worker, use the inbox. So it must belong to one, and nobody else can have added code to
--- its tables. This matters for an inbox that comes from inbox.sql, also if an older version has moved it to the extension.
+-- Superusers, such as the background worker, use the inbox. So it must belong to one, and nobody else can have added
+-- code to its tables. This matters for an inbox that comes from inbox.sql, also if an older version has moved it to the
+-- extension.
 DO $$
 DECLARE
     members  oid[] := ARRAY(
@@ -7,7 +8,8 @@ DECLARE
         WHERE d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e');
     owned    record;
     obstacle text;
-    former   regrole := (SELECT p.proowner FROM pg_proc p WHERE p.oid = '@extschema@.inbox_grant(name, text)'::regprocedure);
+    former   regrole := (
+        SELECT p.proowner FROM pg_proc p WHERE p.oid = '@extschema@.inbox_grant(name, text)'::regprocedure);
 BEGIN
     IF (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = former)
         AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extversion = 'unpackaged')
@@ -26,7 +28,8 @@ BEGIN
     LOOP
         EXECUTE format('ALTER %s %s OWNER TO CURRENT_USER', owned.kind, owned.name);     -- also locks a table
     END LOOP;
-    IF (SELECT n.nspowner <> 'pg_database_owner'::regrole FROM pg_namespace n WHERE n.oid = '@extschema@'::regnamespace) THEN
+    IF (SELECT n.nspowner <> 'pg_database_owner'::regrole FROM pg_namespace n WHERE n.oid = '@extschema@'::regnamespace)
+    THEN
         ALTER SCHEMA @extschema@ OWNER TO CURRENT_USER;
     END IF;
     -- The install script creates our own triggers again.
@@ -36,7 +39,8 @@ BEGIN
     WITH part (class, object, code) AS (
         SELECT 'pg_class'::regclass, c.oid, NULL FROM pg_class c WHERE c.oid = ANY (members) AND c.relkind = 'r'
         UNION ALL
-        SELECT 'pg_class'::regclass, i.indexrelid, concat(i.indexprs, i.indpred) FROM pg_index i WHERE i.indrelid = ANY (members)
+        SELECT 'pg_class'::regclass, i.indexrelid, concat(i.indexprs, i.indpred) FROM pg_index i
+        WHERE i.indrelid = ANY (members)
         UNION ALL
         SELECT 'pg_type'::regclass, t.oid, t.typdefaultbin::text FROM pg_type t WHERE t.oid = ANY (members)
         UNION ALL
@@ -53,12 +57,14 @@ BEGIN
           AND d.refobjid <> ALL (members) AND d.refobjid NOT IN (SELECT o.object FROM part o)
         UNION
         SELECT p.class, p.object
-        FROM part p CROSS JOIN regexp_matches(p.code, ':funcid ([0-9]+)', 'g') AS used JOIN pg_proc f ON f.oid = used[1]::oid
+        FROM part p CROSS JOIN regexp_matches(p.code, ':funcid ([0-9]+)', 'g') AS used
+        JOIN pg_proc f ON f.oid = used[1]::oid
         WHERE f.provolatile <> 'i' AND f.proname NOT IN ('clock_timestamp', 'gen_random_uuid')
         UNION
         SELECT 'pg_trigger'::regclass, t.oid FROM pg_trigger t WHERE t.tgrelid = ANY (members) AND NOT t.tgisinternal
         UNION
-        SELECT 'pg_rewrite'::regclass, r.oid FROM pg_rewrite r WHERE r.ev_class = ANY (members) AND r.rulename <> '_RETURN'
+        SELECT 'pg_rewrite'::regclass, r.oid FROM pg_rewrite r
+        WHERE r.ev_class = ANY (members) AND r.rulename <> '_RETURN'
         UNION
         SELECT 'pg_policy'::regclass, p.oid FROM pg_policy p WHERE p.polrelid = ANY (members)
         UNION

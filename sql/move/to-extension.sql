@@ -3,8 +3,8 @@
 --     CREATE EXTENSION sequential_inbox SCHEMA ... VERSION 'unpackaged';
 --     ALTER EXTENSION sequential_inbox UPDATE;
 --
--- The first statement does everything. In between, the background worker would run functions of the role that has installed
--- inbox.sql, as a superuser. The second one sets the version.
+-- The first statement does everything. In between, the background worker would run functions of the role that has
+-- installed inbox.sql, as a superuser. The second one sets the version.
 
 \echo Use "CREATE EXTENSION sequential_inbox VERSION 'unpackaged'" to load this file. \quit
 
@@ -12,7 +12,8 @@ SET LOCAL search_path TO pg_catalog, pg_temp;
 @include sql/install/snapshot.sql
 
 -- The former owner could have changed the lists, and an extension can only replace its own members.
-DROP FUNCTION IF EXISTS @extschema@._inbox_functions(), @extschema@._inbox_relations(), @extschema@._inbox_relation_privileges(),
+DROP FUNCTION IF EXISTS @extschema@._inbox_functions(), @extschema@._inbox_relations(),
+@extschema@._inbox_relation_privileges(),
     @extschema@._inbox_schema(), @extschema@._inbox_objects(), @extschema@._inbox_installed_internals(),
     @extschema@._inbox_drop_internals(oid[]);
 @include sql/install/inventory.list

@@ -1,33 +1,39 @@
--- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the others to the
--- code for single messages, and has the same result as that would have.
+-- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
+-- others to the code for single messages, and has the same result as that would have.
 --
--- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup is a scalar
--- subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
+-- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup
+-- is a scalar subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
 
 -- Returns the instance of each context, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context) FROM unnest(contexts) AS c (context));
+        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context)
+        FROM unnest(contexts) AS c (context));
 END $$;
 
 -- Creates the missing "instances" of the messages "ns", sorted by context.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[]) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
     first   bigint := @extschema@._inbox_first_position(declared);
-    missing text[] := ARRAY(SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
+    missing text[] := ARRAY(
+        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
 BEGIN
     INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
     SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
     ON CONFLICT DO NOTHING;
 END $$;
 
--- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the new messages "ns"
--- need. Returns the instance of each message, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+-- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
+-- the new messages "ns" need. Returns the instance of each message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
+    declared @extschema@.sequence_type, contexts text[], ns integer[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     needs_all boolean := @extschema@._inbox_always_has_instance(declared);
@@ -42,13 +48,17 @@ BEGIN
         WITH locked AS MATERIALIZED (
             SELECT c.members, (
                 SELECT i.id FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE) AS instance
-            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN')
+                FOR NO KEY UPDATE) AS instance
+            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members
+                FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
         SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
 END $$;
 
 -- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(
+    declared @extschema@.sequence_type, contexts text[], ns integer[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     instances bigint[] := @extschema@._inbox_find_instances(declared.name, contexts);
@@ -59,16 +69,19 @@ BEGIN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
         instances := @extschema@._inbox_find_instances(declared.name, contexts);
     END IF;
-    locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
+    locked := ARRAY(
+        SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
     FOREACH busy IN ARRAY ARRAY(SELECT unnest(instances) EXCEPT SELECT unnest(locked)) LOOP
         instances := array_replace(instances, busy, NULL);
     END LOOP;
     RETURN instances;
 END $$;
 
--- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each message that
--- was processed in it. Those that are not complete are open afterwards.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[]) RETURNS void
+-- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
+-- message that was processed in it. Those that are not complete are open afterwards.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
+    declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry timestamptz := @extschema@._inbox_instance_expiry(declared);
@@ -78,16 +91,19 @@ BEGIN
         touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
     END IF;
     UPDATE @extschema@.sequence_instance i SET
-        next_position = CASE WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id)) END,
+        next_position = CASE
+            WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id))
+        END,
         state = 'OPEN', closed_at = NULL, closed_by_operator = false,
         retain_until = CASE i.state WHEN 'OPEN' THEN i.retain_until ELSE expiry END
     WHERE i.id = ANY (touched);
 END $$;
 
--- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the caller looked, or
--- has started a line for it, or if it may be known under one of the claim names "aliases".
+-- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
+-- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
-    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[], ns integer[], states text[])
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
+    ns integer[], states text[])
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -96,9 +112,11 @@ BEGIN
         RAISE SQLSTATE 'IB001';
     ELSIF EXISTS (
         SELECT FROM unnest(ns) AS n
-        WHERE (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        WHERE (SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
            OR instances[n] IS NULL AND contexts[n] IS NOT NULL
-              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
+              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i
+                  WHERE i.name = declared.name AND i.context_id = contexts[n]))
     THEN
         RAISE SQLSTATE 'IB001';
     END IF;
@@ -108,30 +126,40 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next positions. Returns those
--- messages and their records, the "successors" that they release with their instances, and the instances that they leave "complete".
--- It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort before WAITING, so any such message breaks the match.
--- Positions are consecutive if each one is the same "shift" away from its rank.
+-- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next
+-- positions. Returns those messages and their records, the "successors" that they release with their instances, and the
+-- instances that they leave "complete". It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort
+-- before WAITING, so any such message breaks the match. Positions are consecutive if each one is the same "shift" away
+-- from its rank.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
     instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
-        SELECT c.instance, c.ns, line.ids[:c.length] AS ids, i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
-            CASE WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position THEN line.ids[c.length + 1] END AS successor
+        SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
+            i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
+            CASE
+                WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position
+                    THEN line.ids[c.length + 1]
+            END AS successor
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
         CROSS JOIN LATERAL (
-            SELECT o.next_position FROM @extschema@.sequence_instance o WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
+            SELECT o.next_position FROM @extschema@.sequence_instance o
+            WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, bool_and((
                 m.state = CASE m.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END
-                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
-                min(m.position - m.rank) AS least_shift, max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
+                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]]
+                    AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
+                min(m.position - m.rank) AS least_shift,
+                max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
             FROM (
-                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id, row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
+                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id,
+                    row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
                 FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = c.instance AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
+                WHERE o.sequence_instance_id = c.instance
+                  AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
                 ORDER BY o.state, o.position LIMIT c.length + 1) AS m) AS line
         WHERE line.matches AND line.least_shift = line.greatest_shift AND line.places[c.length] > 0
           AND line.places[1] = coalesce(i.next_position, line.places[1]))
@@ -142,7 +170,8 @@ BEGIN
 END $$;
 
 -- Deletes the records of messages that count as processed when this transaction commits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[]) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     kind  text := CASE WHEN declared.name IS NULL THEN 'consumer' ELSE 'sequence' END;
@@ -150,17 +179,23 @@ DECLARE
 BEGIN
     FOR taken IN
         WITH deleted AS (
-            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records) RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
-        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since, count(*) FILTER (WHERE d.attempts > 0) AS retries
+            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records)
+            RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
+        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since,
+            count(*) FILTER (WHERE d.attempts > 0) AS retries
         FROM deleted d GROUP BY d.message_type
     LOOP
-        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since),
-            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since);
+        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys));
+        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
     END LOOP;
 END $$;
 
--- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[]) RETURNS integer[]
+-- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has
+-- taken.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
+RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
     records bigint[];
@@ -168,12 +203,14 @@ DECLARE
     passed  bigint[];
 BEGIN
     IF declared.name IS NULL THEN
-        -- The record of a failed message must not be locked before its claim, and one that this waited for may have failed.
+        -- The record of a failed message must not be locked before its claim, and one that this waited for may have
+        -- failed.
         SELECT coalesce(array_agg(n), '{}'), array_agg(m.id) INTO ns, records
         FROM unnest(ns) AS n
         CROSS JOIN LATERAL (
             SELECT o.id FROM @extschema@.sequenced_message o
-            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n] AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
+            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n]
+              AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
             FOR UPDATE SKIP LOCKED) AS m;
         PERFORM @extschema@._inbox_hand_out_records(declared, records);
         RETURN ns;
@@ -182,8 +219,9 @@ BEGIN
     END IF;
     runs := @extschema@._inbox_find_runs(instances, types, keys, ns);
     passed := ARRAY(SELECT instances[n] FROM unnest(runs.ns) AS n);
-    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records), @extschema@._inbox_mark_ready(runs.released, runs.successors),
-        @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
+    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
+    PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
+    PERFORM @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
     RETURN runs.ns;
 END $$;
 
@@ -204,13 +242,16 @@ BEGIN
              payload, message_key, headers, label, is_tombstone)
         SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state, CASE p.state WHEN 'READY' THEN due END, now,
             payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
-        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED' ORDER BY u.n) AS p;
+        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
+            ORDER BY u.n) AS p;
     END IF;
     SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
         coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
     INTO used
     FROM unnest(ns, states) AS p (n, state) WHERE instances[p.n] IS NOT NULL;
     IF used.touched IS NOT NULL THEN
-        PERFORM @extschema@._inbox_update_instances(declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed)), @extschema@._inbox_notify(used.ready);
+        PERFORM @extschema@._inbox_update_instances(
+            declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
+        PERFORM @extschema@._inbox_notify(used.ready);
     END IF;
 END $$;

@@ -1,7 +1,7 @@
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
--- little difference, which it would with an array.
+-- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number
+-- makes little difference, which it would with an array.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -45,7 +45,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @ext
 LANGUAGE sql IMMUTABLE AS $$ SELECT 'keepOrder' = ANY ((declared).options) $$;
 
 -- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(declared @extschema@.sequence_type, instance bigint, type text) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(
+    declared @extschema@.sequence_type, instance bigint, type text)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT @extschema@._inbox_conditions_have_line(declared)
@@ -54,14 +56,17 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN (
-        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]     -- not through the index of the type
+        -- Not through the index of the type.
+        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]
         FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
           AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
 END $$;
 
 -- Returns why a message has to wait, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(declared @extschema@.sequence_type, instance bigint, type text, key text) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     rule    @extschema@.sequence_message_type;
@@ -74,7 +79,10 @@ BEGIN
     IF missing IS NOT NULL THEN
         RETURN 'waits for ' || array_to_string(missing, ', ');
     END IF;
-    first := CASE WHEN @extschema@._inbox_conditions_have_line(declared) THEN @extschema@._inbox_first_of_type(declared, instance, type) END;
+    first := CASE
+        WHEN @extschema@._inbox_conditions_have_line(declared)
+            THEN @extschema@._inbox_first_of_type(declared, instance, type)
+    END;
     IF first IS NULL THEN
         RETURN NULL;
     END IF;
@@ -85,7 +93,9 @@ BEGIN
 END $$;
 
 -- Returns the waiting messages whose turn has come.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(declared @extschema@.sequence_type, instance bigint, is_recording boolean) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(
+    declared @extschema@.sequence_type, instance bigint, is_recording boolean)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     waiting record;
@@ -95,11 +105,13 @@ BEGIN
     FOR waiting IN
         SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
         FROM (     -- with OFFSET, the join cannot choose the index of all messages by type
-            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
+            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
         JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
         GROUP BY t.message_type
     LOOP
-        CONTINUE WHEN NOT is_recording AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
+        CONTINUE WHEN NOT is_recording
+            AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
         first := @extschema@._inbox_first_of_type(declared, instance, waiting.message_type);
         IF first IS NULL OR is_recording THEN
             ready := ready || waiting.messages;
@@ -111,13 +123,16 @@ BEGIN
 END $$;
 
 -- An instance is complete when all its required types have passed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(
+    declared @extschema@.sequence_type, instance bigint, has_stored boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.messages = '[]' OR NOT @extschema@._inbox_may_be_complete(instance, declared.name) THEN
         RETURN false;
     ELSIF has_stored THEN
-        RETURN NOT @extschema@._inbox_has_unfinished(instance) AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+        RETURN NOT @extschema@._inbox_has_unfinished(instance)
+            AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
     END IF;
     FOR i IN REVERSE cardinality(declared.required_types) .. 1 LOOP     -- the last ones are usually missing
         IF @extschema@._inbox_processed_types(instance, declared.required_types[i:i]) = '{}' THEN
@@ -128,7 +143,9 @@ BEGIN
 END $$;
 
 -- Returns what the waiting messages of these types wait for.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(declared @extschema@.sequence_type, instance bigint, types text[]) RETURNS text[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(
+    declared @extschema@.sequence_type, instance bigint, types text[])
+RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     rule   @extschema@.sequence_message_type;
@@ -139,11 +156,14 @@ BEGIN
             @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors),
             ARRAY['message ' || @extschema@._inbox_first_of_type(declared, instance, rule.message_type)]);
     END LOOP;
-    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause) WHERE c.cause IS NOT NULL);
+    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause)
+        WHERE c.cause IS NOT NULL);
 END $$;
 
--- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also those that have none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
+-- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also
+-- those that have none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(
+    declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -154,15 +174,21 @@ BEGIN
             SELECT ARRAY(
                 SELECT (
                     SELECT CASE
-                        WHEN count(p.has_passed) = count(*) THEN CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END
+                        WHEN count(p.has_passed) = count(*) THEN CASE
+                            WHEN will_process THEN 'PROCESSED'
+                            ELSE 'READY'
+                        END
                         WHEN count(p.has_passed) = 0 AND NOT will_process THEN 'WAITING'
                     END
                     FROM (
                         SELECT coalesce(
-                            (SELECT true FROM unnest(c.ns) AS e (n) WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
+                            (SELECT true FROM unnest(c.ns) AS e (n)
+                                WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
                             (SELECT true FROM @extschema@._inbox_instance_claim k
-                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type AND k.processed_at IS NOT NULL LIMIT 1))
-                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t WHERE t.message_type = types[u.n])) AS o (type)
+                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
+                               AND k.processed_at IS NOT NULL LIMIT 1))
+                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t
+                            WHERE t.message_type = types[u.n])) AS o (type)
                         OFFSET 0) AS p (has_passed))
                 FROM unnest(c.ns) AS u (n)) AS states
             FROM @extschema@._inbox_line l
@@ -176,15 +202,18 @@ BEGIN
 END $$;
 
 -- Of these instances, which store nothing, returns the complete ones.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(
+    declared @extschema@.sequence_type, instances bigint[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
         WHERE NOT EXISTS (
-            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r     -- the last ones are usually missing
+            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r  -- the last ones are usually missing
             WHERE (
                 SELECT true FROM @extschema@._inbox_instance_claim k
-                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r] AND k.processed_at IS NOT NULL
+                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r]
+                  AND k.processed_at IS NOT NULL
                 LIMIT 1) IS NULL));
 END $$;

@@ -8,8 +8,8 @@ BEGIN
         HINT = 'Declare its sequence with inbox_declare_sequence().';
 END $$;
 
--- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On Citus,
--- LOCK TABLE would involve all nodes.
+-- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On
+-- Citus, LOCK TABLE would involve all nodes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -34,7 +34,8 @@ END $$;
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
-SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
+SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
+    AND jsonb_array_length((declared).messages) <= 1
     AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 
 -- Returns the sequence of a message type, or NULL if the type is not declared.
@@ -52,8 +53,8 @@ BEGIN
     RETURN sequence;
 END $$;
 
--- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it. Returns whether
--- the type is declared.
+-- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it.
+-- Returns whether the type is declared.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_type(sequence text, type text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -61,7 +62,8 @@ DECLARE
 BEGIN
     IF owner <> sequence THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(sequence)),
+            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type),
+                @extschema@._inbox_shorten(sequence)),
             format('It belongs to sequence "%s".', @extschema@._inbox_shorten(owner)),
             'Pass the sequence of this type, or give each sequence its own type names.');
     END IF;

@@ -1,7 +1,9 @@
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
--- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is valid.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint) RETURNS bigint
+-- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is
+-- valid.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering IS DISTINCT FROM 'position' THEN
@@ -21,22 +23,30 @@ LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
 -- Prepares a locked instance for a message that will be stored in it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE declared.ordering WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance) ELSE instance END;
 END $$;
 
--- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place first.
+-- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place
+-- first.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text, INOUT place bigint, is_new boolean,
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
+    INOUT place bigint, is_new boolean,
     OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
         IF instance.id IS NOT NULL THEN
-            place := CASE WHEN is_new THEN @extschema@._inbox_place_in_line(instance.id, @extschema@._inbox_find_message(type, key, false)) ELSE place END;
+            place := CASE
+                WHEN is_new THEN @extschema@._inbox_place_in_line(
+                    instance.id, @extschema@._inbox_find_message(type, key, false))
+                ELSE place
+            END;
             reason := @extschema@._inbox_arrival_blocker(declared, instance, place);
         END IF;
     WHEN 'conditions' THEN
@@ -66,14 +76,18 @@ BEGIN
 END $$;
 
 -- Saves what _inbox_decide() has changed in an instance, if the message may run but is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
 LANGUAGE sql AS $$ SELECT @extschema@._inbox_position_save_start(declared, instance) $$;
 
--- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the decision duplicate.
--- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
+-- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the
+-- decision duplicate. If the caller "will_process" the message as soon as it may run, its claim is marked as processed
+-- right away.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     declared @extschema@.sequence_type, context text, type text, key text, given_place bigint, will_process boolean,
-    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
+    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text,
+    OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
     line    record;
@@ -92,7 +106,8 @@ BEGIN
         IF @extschema@._inbox_has_line(declared) THEN
             PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
         END IF;
-        verdict := @extschema@._inbox_decide(declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
+        verdict := @extschema@._inbox_decide(
+            declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
         IF NOT @extschema@._inbox_insert_claim(declared, type, key, (verdict.instance).id,
             CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
         THEN
@@ -112,21 +127,24 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
     OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, false);
+    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(
+        message.message_type, message.idempotence_id, false);
     first_context text;
     here          @extschema@.sequence_instance;
 BEGIN
     stored := known.id;
     instance := known.sequence_instance_id;
     IF declared.ordering = 'arrival' THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;
     instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
     SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
     IF first_context IS DISTINCT FROM context THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
         instance := coalesce(instance, here.id);
         IF declared.ordering = 'position' THEN
             reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
@@ -138,12 +156,14 @@ END $$;
 
 -- Where a failure stands. "known" is the record that the message already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    known @extschema@.sequenced_message,
     OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'position' THEN
-        SELECT p.* INTO place, rejected_because FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
+        SELECT p.* INTO place, rejected_because
+        FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
     ELSIF declared.ordering = 'arrival' THEN
         place := @extschema@._inbox_place_in_line(instance.id, known);
         IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
@@ -153,16 +173,20 @@ BEGIN
 END $$;
 
 -- Whether a rejected message can have its place after all, because nobody else has it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN declared.ordering <> 'position'
-        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
+        OR @extschema@._inbox_position_conflict(
+            declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
 END $$;
 
 -- Which waiting messages are released.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean)
+RETURNS bigint[]
 LANGUAGE sql AS $$
 SELECT CASE (declared).ordering
     WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
@@ -174,11 +198,14 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
 SELECT 'waits, although ' || CASE (declared).ordering
-    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed' WHEN 'position' THEN 'it is next'
+    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed'
+        WHEN 'position' THEN 'it is next'
 END $$;
 
 -- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(
+    declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true)
+RETURNS boolean
 LANGUAGE sql AS $$
 SELECT CASE (declared).ordering
     WHEN 'arrival' THEN NOT has_stored OR @extschema@._inbox_arrival_is_complete(declared, instance)
@@ -189,16 +216,18 @@ END $$;
 -- How long a complete instance is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
 LANGUAGE sql IMMUTABLE AS $$
-SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END $$;
+SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention()
+    ELSE (declared).retention END $$;
 
--- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the search_path of
--- its user, so this one sets its own.
+-- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
+-- search_path of its user, so this one sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type;
 BEGIN
-    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name WHERE i.id = instance;
+    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+    WHERE i.id = instance;
     RETURN CASE declared.ordering
         WHEN 'arrival' THEN @extschema@._inbox_arrival_waits_for(declared, instance)
         WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
@@ -207,7 +236,8 @@ END $$;
 
 -- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
 -- closes the instance if it is complete. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -232,7 +262,10 @@ BEGIN
 END $$;
 
 -- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'arrival' AND NOT @extschema@._inbox_arrival_is_complete(declared, instance.id) THEN
@@ -242,7 +275,9 @@ BEGIN
 END $$;
 
 -- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
+    declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -257,7 +292,8 @@ BEGIN
         PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
     END LOOP;
     UPDATE @extschema@.sequenced_message m SET
-        state = 'FAILED', rejected = true, rejected_because = 'instance_ended', last_error = coalesce(m.last_error, reason),
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
+        last_error = coalesce(m.last_error, reason),
         next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
     WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
     IF declared.ordering = 'arrival' THEN
@@ -273,8 +309,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering <> 'arrival' $$;
 
--- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or READY and WAITING if the
--- caller "may_store" them. An ordering is free to plan none.
+-- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
+-- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
     will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
@@ -282,17 +318,23 @@ LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
     FROM (
-        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process) WHERE declared.ordering = 'arrival'
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process)
+        WHERE declared.ordering = 'arrival'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process) WHERE declared.ordering = 'conditions'
+        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
+        WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process) WHERE declared.ordering = 'position'
+        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process)
+        WHERE declared.ordering = 'position'
         UNION ALL
-        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL WHERE declared.name IS NULL) AS p
+        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
+        WHERE declared.name IS NULL) AS p
     WHERE may_store OR p.state = 'PROCESSED';
 END $$;
 
 -- Which instances such a plan has completed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
+RETURNS bigint[]
 LANGUAGE sql AS $$
-SELECT CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;
+SELECT CASE (declared).ordering
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;

@@ -1,4 +1,5 @@
 -- Housekeeping of instances and stored messages.
+-- Access: operator.
 
 -- Deletes the expired dead letters of plain consumers. Returns their number.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
@@ -11,7 +12,8 @@ BEGIN
     DELETE FROM @extschema@.sequenced_message m
     WHERE m.id = ANY (ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
-        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL AND o.created_at < failed_before
+        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL
+          AND o.created_at < failed_before
           AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED));
@@ -19,8 +21,8 @@ BEGIN
     RETURN removed;
 END $$;
 
--- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing back, and the
--- error texts of skipped messages, which can contain personal data. Returns the number of changes.
+-- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing
+-- back, and the error texts of skipped messages, which can contain personal data. Returns the number of changes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -29,13 +31,18 @@ DECLARE
 BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
-        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
-          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
+        -- With the next line, the predicate of the index.
+        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)
+          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL
+              OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
           AND (m.state = 'SKIPPED' OR (
-              SELECT m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
-                  SELECT FROM @extschema@.sequenced_message w WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              SELECT m.position < i.next_position
+                  OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
+                  SELECT FROM @extschema@.sequenced_message w
+                  WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position' AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position'
+                AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
@@ -58,7 +65,8 @@ BEGIN
         FROM @extschema@.sequence_type s
         JOIN @extschema@.sequence_instance i ON i.name = s.name
         WHERE i.state IN ('CLOSED', 'EXPIRED')
-          AND i.retain_until BETWEEN '-infinity' AND now     -- a range, so that Postgres expects few rows and uses the index
+          -- A range, so that Postgres expects few rows and uses the index.
+          AND i.retain_until BETWEEN '-infinity' AND now
           AND (candidates IS NULL OR i.id = ANY (candidates))
           AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
           AND NOT EXISTS (
@@ -67,12 +75,14 @@ BEGIN
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
               WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY', 'INCOMING') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+                  m.state IN ('WAITING', 'READY', 'INCOMING')
+                      OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
         LIMIT batch_size);
 END $$;
 
--- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. If a
--- declaration gives a stream an end, its instances get one, too. Returns the number of changes.
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
+-- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -92,7 +102,8 @@ BEGIN
     FOR ended IN
         SELECT o.id, now + s.retention AS expiry
         FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN' AND o.retain_until = 'infinity'
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN'
+          AND o.retain_until = 'infinity'
         LIMIT batch_size
         FOR UPDATE OF o SKIP LOCKED
     LOOP
@@ -103,7 +114,8 @@ BEGIN
 END $$;
 
 -- Ends the instances whose retention is over.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(batch_size integer, OUT closed bigint, OUT expired bigint)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(
+    batch_size integer, OUT closed bigint, OUT expired bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -128,7 +140,8 @@ BEGIN
                 PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
                 closed := closed + 1;
             ELSE
-                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
+                PERFORM @extschema@._inbox_end_instance(
+                    declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
                 expired := expired + 1;
             END IF;
         END;
@@ -136,7 +149,8 @@ BEGIN
 END $$;
 
 -- Does one batch of each kind of work above. "more" says that one of them has a backlog.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
+    batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     kept  bigint;
@@ -150,10 +164,11 @@ BEGIN
 
     ended := @extschema@._inbox_removable_instances(NULL, batch_size);
     ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
-    ended := @extschema@._inbox_removable_instances(ended, batch_size);     -- a message may have arrived before the lock
+    ended := @extschema@._inbox_removable_instances(ended, batch_size);  -- a message may have arrived before the lock
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size), @extschema@._inbox_remove_leftovers(batch_size))
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
+        @extschema@._inbox_remove_leftovers(batch_size))
         >= batch_size OR more;
 END $$;

@@ -41,7 +41,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
 LANGUAGE sql AS $$
 SELECT CASE
-    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity' ELSE clock_timestamp() + (declared).retention
+    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity'
+        ELSE clock_timestamp() + (declared).retention
 END $$;
 
 -- Returns the next_position of a new instance.
@@ -49,7 +50,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema
 LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
 -- Locks the instance of a context, and creates it if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
@@ -63,8 +65,8 @@ BEGIN
         EXIT WHEN FOUND;
         expiry := @extschema@._inbox_instance_expiry(declared);
         first := @extschema@._inbox_first_position(declared);
-        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
-        -- because the new index has the key, too.
+        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX
+        -- CONCURRENTLY, because the new index has the key, too.
         INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
         VALUES (declared.name, context, expiry, first)
         ON CONFLICT DO NOTHING
@@ -74,22 +76,27 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise, locks it.
+-- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise,
+-- locks it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_busy_instance(sequence text, context text) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     instance bigint;
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR NO KEY UPDATE SKIP LOCKED;
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context
+    FOR NO KEY UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
-        SELECT i.id INTO instance FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
+        SELECT i.id INTO instance FROM @extschema@.sequence_instance i
+        WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
     END IF;
     RETURN instance;
 END $$;
 
--- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another context,
--- the instances of both are needed. The one with the lower id is locked first, so that two resends cannot deadlock.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text) RETURNS void
+-- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
+-- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
+-- deadlock.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
@@ -100,12 +107,15 @@ BEGIN
     WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
     IF FOUND THEN
         SELECT i.id INTO new FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
-        PERFORM @extschema@._inbox_lock_instance(least(old, new)), @extschema@._inbox_lock_instance(old);
+        PERFORM @extschema@._inbox_lock_instance(least(old, new));
+        PERFORM @extschema@._inbox_lock_instance(old);
     END IF;
 END $$;
 
 -- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry timestamptz;
@@ -113,7 +123,8 @@ BEGIN
     IF instance.state <> 'OPEN' THEN
         expiry := @extschema@._inbox_instance_expiry(declared);
         UPDATE @extschema@.sequence_instance i
-        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false,
+            retain_until = greatest(i.retain_until, expiry)
         WHERE i.id = instance.id
         RETURNING i.* INTO instance;
     END IF;
@@ -127,10 +138,13 @@ DECLARE
     now    timestamptz := clock_timestamp();
     expiry timestamptz := now + retention;
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry WHERE i.id = ANY (instances);
+    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
+    WHERE i.id = ANY (instances);
 END $$;
 
 -- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
+CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[])
+RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL
+    GROUP BY 1 $$;

@@ -9,21 +9,26 @@ BEGIN
     PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
 END $$;
 
--- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process" it, and is stored as
--- READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says that the instance has a READY message.
+-- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
+-- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
+-- that the instance has a READY message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea, instance @extschema@.sequence_instance,
-    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint, OUT released boolean)
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
+    instance @extschema@.sequence_instance,
+    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint,
+    OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
 BEGIN
     IF @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(message.message_type, message.idempotence_id, false)).sequence_instance_id;
+        old := (@extschema@._inbox_find_message(
+            message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
         IF coalesce(old, instance.id) IS NOT NULL THEN
-            PERFORM @extschema@._inbox_resolve_failure(message.message_type, message.idempotence_id, coalesce(old, instance.id));
+            PERFORM @extschema@._inbox_resolve_failure(
+                message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
         released := @extschema@._inbox_release_successors(declared, instance, place);
     ELSE
@@ -33,7 +38,8 @@ BEGIN
         IF decision = 'rejected' THEN
             message.rejected_because := rejected_because;
             message.last_error := reason;
-            PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+            PERFORM @extschema@._inbox_delete_claim(
+                declared, message.message_type, message.idempotence_id, instance.id);
         ELSIF decision = 'buffered' THEN
             instance := @extschema@._inbox_reopen(declared, instance);
         ELSE
@@ -48,7 +54,9 @@ BEGIN
 END $$;
 
 -- Gives the INCOMING messages of a locked instance their places, in the order of their arrival.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message;
@@ -59,10 +67,12 @@ BEGIN
     END IF;
     instance := @extschema@._inbox_open_line(declared, instance);
     FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
+        SELECT m.* FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
         ORDER BY m.id + 0     -- not through the primary key
     LOOP
-        verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, true);
+        verdict := @extschema@._inbox_decide(
+            declared, instance, message.message_type, message.idempotence_id, message.position, true);
         instance := verdict.instance;
         PERFORM @extschema@._inbox_accept(
             declared, message, message.payload,
@@ -71,9 +81,10 @@ BEGIN
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
 
--- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence rejects it,
--- or NULL if another transaction has claimed it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+-- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
+-- rejects it, or NULL if another transaction has claimed it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -82,13 +93,16 @@ DECLARE
 BEGIN
     IF message.rejected AND message.position IS NULL AND @extschema@._inbox_has_positions(declared) THEN
         RETURN 'position_unknown';
-    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared)) THEN
+    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL
+        OR NOT @extschema@._inbox_is_untyped(declared))
+    THEN
         RETURN 'type_undeclared';
     ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN
         RETURN NULL;
     END IF;
 
-    verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, false);
+    verdict := @extschema@._inbox_decide(
+        declared, instance, message.message_type, message.idempotence_id, message.position, false);
     IF verdict.decision = 'rejected' THEN
         PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
         RETURN verdict.rejected_because;
@@ -104,7 +118,8 @@ BEGIN
 END $$;
 
 -- Does the same without waiting for a transaction that has the message in flight.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -121,7 +136,9 @@ EXCEPTION
 END $$;
 
 -- Decides on everything in a locked instance that is due but not READY: incoming messages and retries.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -140,16 +157,19 @@ BEGIN
     LOOP
         outcome := @extschema@._inbox_try_requeue(declared, instance, message);
         IF outcome <> 'requeued' THEN
-            UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
-            PERFORM @extschema@._inbox_message_has_passed(instance.id);     -- with on_failure => 'skip', it holds nothing back any more
+            UPDATE @extschema@.sequenced_message m
+                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
+            -- With on_failure => 'skip', it holds nothing back any more.
+            PERFORM @extschema@._inbox_message_has_passed(instance.id);
         END IF;
     END LOOP;
     RETURN CASE WHEN FOUND THEN @extschema@._inbox_lock_instance(instance.id) ELSE instance END;
 END $$;
 
--- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns NULL if
--- there is no such message. For "with_time", see _inbox_mark_processed().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
+-- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns
+-- NULL if there is no such message. For "with_time", see _inbox_mark_processed().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -158,9 +178,10 @@ DECLARE
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
-        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, message.created_at, with_time),
-            @extschema@._inbox_release_successors(declared, instance, message.position),
-            @extschema@._inbox_count(kind, message.message_type, 'released');
+        PERFORM @extschema@._inbox_mark_processed(
+            declared, message.message_type, message.idempotence_id, message.created_at, with_time);
+        PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
+        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
             PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
         END IF;
@@ -175,12 +196,14 @@ BEGIN
     RAISE object_not_in_prerequisite_state USING
         MESSAGE = format('this transaction itself has processed message "%s"', @extschema@._inbox_shorten(message)),
         DETAIL = 'It would count as processed after the commit, although its handler has failed.',
-        HINT = 'Set the savepoint before the message is received. Roll back to it, or roll back everything, and then record the failure.';
+        HINT = 'Set the savepoint before the message is received. '
+            'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
 -- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
     known @extschema@.sequenced_message, error text, retry_after interval, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -199,16 +222,19 @@ BEGIN
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN     -- it has failed in another context before
+    -- It has failed in another context before.
+    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
-    PERFORM @extschema@._inbox_count(CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
+    PERFORM @extschema@._inbox_count(
+        CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
 END $$;
 
 -- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
 -- is already processed or skipped, or if another instance has accepted it since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
     error text, retry_after interval)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -220,18 +246,23 @@ DECLARE
     known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
     claim  record;
 BEGIN
-    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id, is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
+    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
+        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
     IF claim.is_deleted THEN
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
+        PERFORM @extschema@._inbox_write_failure(
+            declared, instance, message, payload, known, error, retry_after,
+            coalesce(known.attempts, claim.failures, 0) + 1);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
     RETURN claim.is_deleted;
 END $$;
 
--- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a plain consumer.
+-- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
+-- plain consumer.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
+    OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF stored IS NULL THEN
@@ -239,7 +270,8 @@ BEGIN
     END IF;
     LOOP
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
+        -- It has not moved while this waited for the lock.
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
         instance := @extschema@._inbox_settle(declared, instance);

@@ -1,7 +1,7 @@
 -- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
--- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
--- able to pass each position.
+-- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position
+-- must be able to pass each position.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -23,24 +23,28 @@ BEGIN
     END IF;
 END $$;
 
--- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last one with
--- a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
+-- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last
+-- one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decode_ranges(processed_ahead bigint[]) RETURNS int8multirange
 LANGUAGE sql IMMUTABLE RETURN (
-    SELECT coalesce(range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
+    SELECT coalesce(
+        range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
     FROM generate_subscripts(processed_ahead, 1) AS n
     WHERE processed_ahead[n] BETWEEN 1 AND 9223372036854775806);
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to be a duplicate, so
--- this does not save the start.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+-- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to
+-- be a duplicate, so this does not save the start.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
+        AND instance.processed_ahead = '{}'
+    THEN
         PERFORM FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
         LIMIT 1;
@@ -51,7 +55,9 @@ BEGIN
     RETURN instance;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF 'startAnywhere' = ANY (declared.options) THEN
@@ -61,7 +67,8 @@ BEGIN
 END $$;
 
 -- Returns why a message cannot have its position, or NULL if it can.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -77,7 +84,9 @@ BEGIN
       AND m.position = place AND NOT m.rejected;     -- with the states, the index finds the position
     IF is_own THEN
         RETURN NULL;
-    ELSIF NOT is_own OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place THEN
+    ELSIF NOT is_own
+        OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place
+    THEN
         RETURN format('position %s is taken by another message', place);
     ELSIF place < instance.next_position THEN
         RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
@@ -85,10 +94,11 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a position
--- until it is resent, unless an operator has forced it.
+-- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a
+-- position until it is resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    known @extschema@.sequenced_message,
     OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -100,40 +110,50 @@ BEGIN
     PERFORM @extschema@._inbox_check_position(instance.name, place);
     instance := @extschema@._inbox_position_start(declared, instance, place);
     PERFORM @extschema@._inbox_position_save_start(declared, instance);
-    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place) IS NOT NULL THEN
+    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place)
+        IS NOT NULL
+    THEN
         rejected_because := 'position_taken';
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real duplicate would have its
--- position there. Otherwise, two messages have one id, and the context would wait for ever.
+-- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real
+-- duplicate would have its position there. Otherwise, two messages have one id, and the context would wait for ever.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, context text, first_context text)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    context text, first_context text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
     IF @extschema@._inbox_is_recording(declared)
-        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+        OR @extschema@._inbox_position_conflict(
+            declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
     THEN
         RETURN NULL;
-    ELSIF first_context IS NOT NULL OR instance.id IS NULL OR instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+    ELSIF first_context IS NOT NULL OR instance.id IS NULL
+        OR instance.next_position = 1 AND instance.processed_ahead = '{}'
+    THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type), @extschema@._inbox_shorten(message.idempotence_id)),
+            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
+                @extschema@._inbox_shorten(message.idempotence_id)),
             format('One was received in %s, the other one has position %s in context "%s".',
-                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'), message.position, @extschema@._inbox_shorten(context)),
+                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
+                message.position, @extschema@._inbox_shorten(context)),
             'Use ids that are unique for each message type.');
     END IF;
     RETURN format('a message with this id was received, but not at position %s', message.position);
 END $$;
 
--- Moves next_position past the position that was just processed, and past all finished positions that follow it. A rejected
--- message finishes none: its position may belong to another one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
+-- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
+-- rejected message finishes none: its position may belong to another one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     next  bigint := instance.next_position;
-    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
+    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}'
+        ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
 BEGIN
     IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
         SELECT greatest(next, processed, max(m.position)) INTO next
@@ -147,7 +167,8 @@ BEGIN
         next := lower(multirange(int8range(next, NULL)) - ahead);
         EXIT WHEN next = 9223372036854775807 OR NOT EXISTS (
             SELECT FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next AND NOT m.rejected
+            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next
+              AND NOT m.rejected
               AND (m.state = 'SKIPPED' OR declared.on_failure = 'skip' AND m.next_attempt_at IS NULL));
         next := next + 1;
     END LOOP;
@@ -155,12 +176,14 @@ BEGIN
     ahead := ahead * multirange(int8range(next, NULL));
     instance.next_position := next;
     instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead WHERE i.id = instance.id;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead
+    WHERE i.id = instance.id;
     RETURN instance;
 END $$;
 
 -- Returns the waiting messages whose turn has come.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
@@ -169,7 +192,8 @@ BEGIN
 END $$;
 
 -- An instance is complete when one of its final types has passed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN declared.required_types <> '{}' AND NOT @extschema@._inbox_has_unfinished(instance)
@@ -181,7 +205,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_position_waits_for(next_position b
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN next_position IS NOT NULL THEN ARRAY['position ' || next_position::text] END;
 
 -- Returns the first position that is not missing.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS bigint
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     stored bigint;
@@ -199,23 +226,32 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[], will_process boolean)
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[],
+    will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
-        SELECT u.n, CASE WHEN line.is_next AND will_process THEN 'PROCESSED' WHEN line.is_next AND u.n = c.ns[1] THEN 'READY' ELSE 'WAITING' END,
+        SELECT u.n, CASE
+            WHEN line.is_next AND will_process THEN 'PROCESSED'
+            WHEN line.is_next AND u.n = c.ns[1] THEN 'READY'
+            ELSE 'WAITING'
+        END,
             positions[u.n]
         FROM @extschema@._inbox_by_instance(instances, ns) AS c
         CROSS JOIN LATERAL (
-            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}' AND CASE
+            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}'
+                AND CASE
                 WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
-                ELSE NOT l.has_incoming AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
-                    AND (positions[c.ns[1]] > l.next_position OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
+                ELSE NOT l.has_incoming
+                    AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                    AND (positions[c.ns[1]] > l.next_position
+                        OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
             END AS fits
             FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
         CROSS JOIN unnest(c.ns) AS u (n)
         WHERE line.fits AND (
-            SELECT bool_and(positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
+            SELECT bool_and(
+                positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
             FROM generate_subscripts(c.ns, 1) AS r);
 END $$;

@@ -1,15 +1,19 @@
--- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id. Its
--- payload is a separate argument, because PL/pgSQL copies a row at each call.
+-- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
 
--- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot hide it.
+-- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot
+-- hide it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
 LANGUAGE sql IMMUTABLE RETURN interval '100 years';
 
 -- Since when a message is really due.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(state text, next_attempt_at timestamptz, state_changed_at timestamptz) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(
+    state text, next_attempt_at timestamptz, state_changed_at timestamptz)
+RETURNS timestamptz
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, message_key bytea, headers jsonb)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
+    type text, key text, place bigint, message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -24,11 +28,13 @@ BEGIN
 END $$;
 
 -- Returns a stored message without its content, which then need not be written again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message)
+RETURNS @extschema@.sequenced_message
 LANGUAGE sql AS $$
 SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean)
+RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message;
@@ -48,11 +54,14 @@ BEGIN
 END $$;
 
 -- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
-    due    timestamptz := CASE WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating() END;
+    due    timestamptz := CASE
+        WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating()
+    END;
     stored bigint;
 BEGIN
     PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
@@ -86,14 +95,15 @@ BEGIN
     RETURN stored;
 END $$;
 
--- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases also cover
--- the WAITING messages before them.
+-- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases
+-- also cover the WAITING messages before them.
 CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
 SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
 WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
 COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
 
--- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would lose its lease.
+-- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would
+-- lose its lease.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_move_run_end(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -101,7 +111,8 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
         WHERE m.leased_until IS NULL AND m.id = (
             SELECT o.id FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING' AND o.position < message.position
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
+              AND o.position < message.position
             ORDER BY o.position DESC LIMIT 1);
     END IF;
 END $$;
@@ -114,19 +125,23 @@ BEGIN
     WHERE m.sequence_instance_id = instance AND m.leased_until IS NOT NULL;
 END $$;
 
--- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea) RETURNS void
+-- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is
+-- stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
     failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(message.last_error, 2000)));
 BEGIN
     INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts, last_error, errors,
+        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
+            last_error, errors,
          next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone, invalid)
     VALUES
         (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
-         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts, left(message.last_error, 1000000), failure,
+         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts,
+         left(message.last_error, 1000000), failure,
          message.next_attempt_at, now, new_payload, message.message_key, message.headers, message.label,
          message.is_tombstone IS TRUE, message.invalid)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
@@ -177,8 +192,11 @@ BEGIN
     END IF;
 END $$;
 
--- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since" earlier keeps that time.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL) RETURNS boolean
+-- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since"
+-- earlier keeps that time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
+    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     since timestamptz := least(clock_timestamp(), due_since);
@@ -188,7 +206,8 @@ BEGIN
     SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since,
         leased_until = coalesce(m.leased_until, (
             SELECT e.leased_until FROM @extschema@._inbox_run_end e
-            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING' ORDER BY e.position LIMIT 1))
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+            ORDER BY e.position LIMIT 1))
     WHERE m.id = ANY (messages);
     IF NOT FOUND THEN
         RETURN false;
@@ -197,46 +216,59 @@ BEGIN
     RETURN true;
 END $$;
 
--- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY
--- with LIMIT does so even in a plan that was made while the table was empty.
+-- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min()
+-- and max(), ORDER BY with LIMIT does so even in a plan that was made while the table was empty.
 CREATE OR REPLACE VIEW @extschema@._inbox_line AS
 SELECT i.id, i.state, i.next_position, i.processed_ahead,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1)
+        IS NULL AS is_empty,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED'
+        LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING'
+        LIMIT 1) IS TRUE AS has_incoming,
     (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
      WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_waiting,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_ready,
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_ready,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_failed,
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_failed,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_skipped
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_skipped
 FROM @extschema@.sequence_instance i;
 COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
--- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is taken first,
--- and then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in the meantime.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(declared @extschema@.sequence_type, message @extschema@.sequenced_message) RETURNS boolean
+-- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
+-- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
+-- has claimed it in the meantime.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF message.state = 'SKIPPED' OR message.state = 'FAILED'
         -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
-        AND NOT @extschema@._inbox_insert_claim(declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
+        AND NOT @extschema@._inbox_insert_claim(
+            declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
             CASE WHEN message.rejected THEN 'claimed' ELSE 'stored' END)
     THEN
         RETURN false;
     END IF;
 
     PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = message.id AND (m.state = message.state) IS TRUE AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    WHERE m.id = message.id AND (m.state = message.state) IS TRUE
+      AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
     FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
     IF FOUND THEN
         RETURN true;
     ELSIF message.state = 'FAILED' THEN
-        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, message.sequence_instance_id);
+        PERFORM @extschema@._inbox_delete_claim(
+            declared, message.message_type, message.idempotence_id, message.sequence_instance_id);
     END IF;
     RETURN false;
 END $$;
@@ -271,5 +303,6 @@ BEGIN
         RETURN true;
     END IF;
     -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance);
+    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance);
 END $$;

@@ -1,7 +1,8 @@
 -- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
 
 -- Checks that an array has one element for each id, unless it is NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF cardinality(given) <> size OR array_ndims(given) > 1 OR array_lower(given, 1) <> 1 THEN
@@ -15,21 +16,27 @@ END $$;
 
 -- Returns the size of a batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
-    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[], headers jsonb[])
+    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[],
+    headers jsonb[])
 RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
     size integer := cardinality(ids);
 BEGIN
-    PERFORM @extschema@._inbox_check_text('ids', size::text, 20), @extschema@._inbox_check_batch_size('ids', size),
-        @extschema@._inbox_check_parallel('ids', ids, size), @extschema@._inbox_check_parallel('contexts', contexts, size), @extschema@._inbox_check_parallel('types', types, size),
-        @extschema@._inbox_check_parallel('positions', positions, size), @extschema@._inbox_check_parallel('payloads', payloads, size),
-        @extschema@._inbox_check_parallel('message_keys', message_keys, size), @extschema@._inbox_check_parallel('headers', headers, size);
+    PERFORM @extschema@._inbox_check_text('ids', size::text, 20);
+    PERFORM @extschema@._inbox_check_batch_size('ids', size);
+    PERFORM @extschema@._inbox_check_parallel('ids', ids, size);
+    PERFORM @extschema@._inbox_check_parallel('contexts', contexts, size);
+    PERFORM @extschema@._inbox_check_parallel('types', types, size);
+    PERFORM @extschema@._inbox_check_parallel('positions', positions, size);
+    PERFORM @extschema@._inbox_check_parallel('payloads', payloads, size);
+    PERFORM @extschema@._inbox_check_parallel('message_keys', message_keys, size);
+    PERFORM @extschema@._inbox_check_parallel('headers', headers, size);
     RETURN size;
 END $$;
 
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer has no
--- order to keep, so the first of several copies counts, too.
+-- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer
+-- has no order to keep, so the first of several copies counts, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
     payloads bytea[], message_keys bytea[], headers jsonb[])
@@ -38,7 +45,8 @@ LANGUAGE plpgsql AS $$
 DECLARE
     positioned  boolean := @extschema@._inbox_has_positions(declared);
     known_types text[] := ARRAY(
-        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type) WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
+        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type)
+        WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
 BEGIN
     RETURN ARRAY(
         SELECT u.n
@@ -46,8 +54,10 @@ BEGIN
             SELECT min(n) FROM generate_subscripts(keys, 1) AS n
             GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
             HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
-        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n]) AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
-          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)) <= 1048576
+        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
+          AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]),
+              octet_length(headers[u.n]::text)) <= 1048576
           AND CASE
               WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
               ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
@@ -55,9 +65,12 @@ BEGIN
           END);
 END $$;
 
--- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored message, which affects
--- the other messages of both contexts. The batch must then run as single calls, in the given order.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(types text[], keys text[], contexts text[], ns integer[]) RETURNS boolean
+-- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored
+-- message, which affects the other messages of both contexts. The batch must then run as single calls, in the given
+-- order.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(
+    types text[], keys text[], contexts text[], ns integer[])
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN EXISTS (
@@ -65,12 +78,14 @@ BEGIN
         WHERE contexts[n] IS NOT NULL AND (
             SELECT true FROM @extschema@.sequenced_message m
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n]
-              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) <> contexts[n]
+              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+                  <> contexts[n]
             LIMIT 1));
 END $$;
 
--- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
--- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
+-- context, each message stands alone. "unknown" are all new messages. It runs before anything is locked, so the next
+-- steps check again what they rely on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
     OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
@@ -88,13 +103,15 @@ BEGIN
     IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
         SELECT FROM unnest(all_ns) AS n
         WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
-            SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
     THEN
         stored := all_ns;
         RETURN;
     END IF;
     records := ARRAY(
-        SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        SELECT (SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
     IF cardinality(ordinary) < cardinality(keys) THEN
@@ -105,7 +122,9 @@ BEGIN
     IF unknown = all_ns THEN
         fresh := all_ns;
         RETURN;
-    ELSIF @extschema@._inbox_any_changes_context(types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL)) THEN
+    ELSIF @extschema@._inbox_any_changes_context(
+        types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL))
+    THEN
         RETURN;
     END IF;
     FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
@@ -121,10 +140,13 @@ BEGIN
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
--- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is NULL.
+-- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
+-- NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
-    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
-    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[], OUT instances bigint[])
+    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
+    positions bigint[],
+    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
+    OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
     ordinary integer[];
@@ -136,7 +158,8 @@ BEGIN
     IF @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
-    ordinary := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    ordinary := @extschema@._inbox_ordinary_messages(
+        declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
     kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
     instances := CASE
         WHEN declared.name IS NULL THEN NULL
@@ -148,10 +171,16 @@ BEGIN
     END IF;
 
     IF kinds.fresh IS NOT NULL THEN
-        plan := @extschema@._inbox_plan_batch(declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
-        IF plan.ns IS NOT NULL AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states) THEN
-            PERFORM @extschema@._inbox_accept_batch(declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states, plan.places);
-            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
+        plan := @extschema@._inbox_plan_batch(
+            declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+        IF plan.ns IS NOT NULL
+            AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states)
+        THEN
+            PERFORM @extschema@._inbox_accept_batch(
+                declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states,
+                plan.places);
+            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state
+                WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
             FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
             FOREACH i IN ARRAY plan.ns LOOP
                 results[i] := true;
@@ -162,7 +191,8 @@ BEGIN
         END IF;
     END IF;
     IF kinds.duplicates IS NOT NULL THEN
-        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*)) FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
+        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*))
+        FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
         FOREACH i IN ARRAY kinds.duplicates LOOP
             results[i] := false;
         END LOOP;
@@ -174,8 +204,11 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts, the given order decides.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], types text[], keys text[], contexts text[]) RETURNS integer[]
+-- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts,
+-- the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(
+    results boolean[], types text[], keys text[], contexts text[])
+RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
     rest integer[] := array_positions(results, NULL);
@@ -188,7 +221,8 @@ BEGIN
         RETURN rest;
     END IF;
     RETURN ARRAY(
-        SELECT n FROM unnest(rest) AS n ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
+        SELECT n FROM unnest(rest) AS n
+        ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
@@ -197,17 +231,20 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    size       integer := @extschema@._inbox_check_batch(ids, contexts, labels, positions, payloads, message_keys, headers);
+    size       integer := @extschema@._inbox_check_batch(
+        ids, contexts, labels, positions, payloads, message_keys, headers);
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n]) FROM generate_series(1, size) AS n);
+    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
+        FROM generate_series(1, size) AS n);
     aliases    text[];
     results    boolean[];
     message    @extschema@.sequenced_message;
     i          integer;
 BEGIN
     IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
-        payloads := ARRAY(SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
+        payloads := ARRAY(
+            SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
     ELSIF payloads IS NULL THEN
         PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
     END IF;
@@ -215,9 +252,11 @@ BEGIN
     aliases := ARRAY(
         SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
-    results := (@extschema@._inbox_run_batch(declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
+    results := (@extschema@._inbox_run_batch(
+        declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
     FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
+        message := @extschema@._inbox_delivery(
+            declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
         results[i] := CASE intent
             WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
             ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
@@ -228,23 +267,29 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
     consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
-    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
+    payload_texts text[] DEFAULT NULL)
 RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
-    results boolean[] := @extschema@._inbox_deliver_batch('take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+    results boolean[] := @extschema@._inbox_deliver_batch(
+        'take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
 BEGIN
     PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
     RETURN results;
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_take_batch IS 'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
+COMMENT ON FUNCTION @extschema@.inbox_take_batch IS
+    'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
     consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
-    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
+    payload_texts text[] DEFAULT NULL)
 RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 BEGIN
-    RETURN @extschema@._inbox_deliver_batch('put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+    RETURN @extschema@._inbox_deliver_batch(
+        'put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_put_batch IS 'does inbox_put() for many messages; returns one value for each id, in the same order';
+COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
+    'does inbox_put() for many messages; returns one value for each id, in the same order';

@@ -1,7 +1,8 @@
--- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its key, look for
--- a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
+-- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
+-- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
 
--- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by a producer.
+-- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
+-- a producer.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
 LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
 
@@ -20,10 +21,12 @@ BEGIN
     encoded := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
     IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
+            'the payload is missing',
+            'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
             'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.');
     ELSIF bytes <> encoded THEN
-        PERFORM @extschema@._inbox_raise_invalid('payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
+        PERFORM @extschema@._inbox_raise_invalid(
+            'payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
     END IF;
     RETURN coalesce(bytes, encoded);
 END $$;
@@ -31,7 +34,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
+    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
+    THEN
         PERFORM @extschema@._inbox_check_consumer(consumer);
     END IF;
     PERFORM @extschema@._inbox_lock_declarations();
@@ -39,7 +43,8 @@ BEGIN
 END $$;
 
 -- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text)
+RETURNS text
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
@@ -50,24 +55,31 @@ LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message := @extschema@._inbox_new_message(
         @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
-        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key, headers);
+        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key,
+        headers);
 BEGIN
     message.label := type;
     message.is_tombstone := payload IS NULL;
     RETURN message;
 END $$;
 
--- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has with or without a
--- context, or had under an earlier declaration.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(declared @extschema@.sequence_type, consumer text, context text, type text) RETURNS text[]
+-- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has
+-- with or without a context, or had under an earlier declaration.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
+    declared @extschema@.sequence_type, consumer text, context text, type text)
+RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    own        text := CASE WHEN context IS NULL THEN consumer ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type)) END;
+    own        text := CASE
+        WHEN context IS NULL THEN consumer
+        ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type))
+    END;
     former     record;
     others     text[];
 BEGIN
-    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = type AND type <> consumer) AS had_type INTO former
+    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = type AND type <> consumer) AS had_type
+    INTO former
     FROM @extschema@.sequence_former_type f
     WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
     IF is_untyped OR former.was_untyped THEN
@@ -79,7 +91,8 @@ BEGIN
     RETURN own || array_remove(others, own);
 END $$;
 
--- Returns the stored message that decides about a delivery. One that inbox_fail() stored without a payload does not: it needs the resend.
+-- Returns the stored message that decides about a delivery. One that inbox_fail() stored without a payload does not: it
+-- needs the resend.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_names text[], key text) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -88,7 +101,10 @@ DECLARE
     stored bigint;
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        IF @extschema@._inbox_type_of(name) = absent OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key) THEN     -- the usual case, and much cheaper
+        -- The usual case, and much cheaper.
+        IF @extschema@._inbox_type_of(name) = absent
+            OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key)
+        THEN
             absent := @extschema@._inbox_type_of(name);
             CONTINUE;
         END IF;
@@ -96,15 +112,19 @@ BEGIN
         FROM @extschema@.sequenced_message m
         WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
           AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
-          AND consumer = coalesce((SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
-          AND NOT (name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0 AND m.payload IS NULL AND NOT m.is_tombstone);
+          AND consumer = coalesce(
+              (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
+          AND NOT (name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0 AND m.payload IS NULL
+              AND NOT m.is_tombstone);
         EXIT WHEN FOUND;
     END LOOP;
     RETURN stored;
 END $$;
 
 -- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message, payload bytea) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(
+    context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
@@ -119,9 +139,11 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
 
--- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a duplicate.
--- Only a position can show that a claim belongs to a different message. Without one, the claim is looked up if the caller "wants_answer".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
+-- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a
+-- duplicate. Only a position can show that a claim belongs to a different message. Without one, the claim is looked up
+-- if the caller "wants_answer".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -129,12 +151,16 @@ DECLARE
 BEGIN
     SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
     FROM @extschema@.sequenced_message m
-    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id AND m.sequence_instance_id IS NOT NULL;
+    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id
+      AND m.sequence_instance_id IS NOT NULL;
     IF other <> declared.name THEN
         PERFORM @extschema@._inbox_raise_invalid(
             format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
-            'A message type belongs to one sequence at most.', 'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared)) OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
+            'A message type belongs to one sequence at most.',
+            'Give each sequence its own type names, or declare streams without types.');
+    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared))
+        OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id)
+    THEN
         RETURN false;
     ELSIF message.position >= 1 THEN
         PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
@@ -142,10 +168,12 @@ BEGIN
     RETURN true;
 END $$;
 
--- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
--- unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
+-- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid
+-- message does so unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be
+-- stored in its context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea, intent text,
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, intent text,
     OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -154,7 +182,8 @@ DECLARE
 BEGIN
     claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label);
     stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
-    IF stored IS NULL AND @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN     -- an operator has retried it
+    -- An operator has retried it.
+    IF stored IS NULL AND @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN
         claim_names := claim_names[1] || array_remove(ARRAY[consumer], claim_names[1]);
         stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
     END IF;
@@ -168,10 +197,14 @@ BEGIN
 
     BEGIN
         has_key := false;
-        IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE OR NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
-            PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id), @extschema@._inbox_check_text('context', context, 1024);
+        IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE
+            OR NOT @extschema@._inbox_is_valid_key(consumer, context)
+        THEN
+            PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id);
+            PERFORM @extschema@._inbox_check_text('context', context, 1024);
         END IF;
-        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
+        is_new := context IS NULL
+            OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
         has_key := true;
         IF is_new AND NOT is_declared THEN
             PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
@@ -193,8 +226,8 @@ BEGIN
     END;
 END $$;
 
--- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique index sees it. The probe
--- is rolled back, so its instance need not exist.
+-- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
+-- index sees it. The probe is rolled back, so its instance need not exist.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -203,7 +236,8 @@ BEGIN
     FOREACH name IN ARRAY claim_names LOOP
         BEGIN
             INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-            VALUES (@extschema@._inbox_type_of(name), key, CASE WHEN @extschema@._inbox_is_stream_name(name) THEN -1 END, 'FAILED')
+            VALUES (@extschema@._inbox_type_of(name), key, CASE
+                WHEN @extschema@._inbox_is_stream_name(name) THEN -1 END, 'FAILED')
             ON CONFLICT DO NOTHING;
             RAISE foreign_key_violation;
         EXCEPTION
@@ -212,12 +246,16 @@ BEGIN
     END LOOP;
 END $$;
 
--- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if another
--- transaction has stored it while the caller waited. "home" is NULL for a message without a context.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(home @extschema@.sequence_type, consumer text, claim_names text[], key text) RETURNS boolean
+-- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if
+-- another transaction has stored it while the caller waited. "home" is NULL for a message without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
+    home @extschema@.sequence_type, consumer text, claim_names text[], key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_is_claimed_as(claim_names[2:], key) OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL THEN
+    IF @extschema@._inbox_is_claimed_as(claim_names[2:], key)
+        OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL
+    THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
         RETURN false;
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
@@ -227,16 +265,21 @@ BEGIN
 END $$;
 
 -- Claims a new message without deciding on its order. Returns false for a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
+    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_insert_claim(home, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored') AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key);
+    RETURN @extschema@._inbox_insert_claim(home, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
+        AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key);
 END $$;
 
--- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process, "intent" says what
--- happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to the caller.
+-- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process,
+-- "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to
+-- the caller.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea, claim_names text[], intent text)
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
+    claim_names text[], intent text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -244,26 +287,33 @@ DECLARE
     verdict  record;
 BEGIN
     IF intent <> 'take' THEN
-        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context)));
+        instance := @extschema@._inbox_open_line(
+            declared, @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context)));
     END IF;
-    verdict := @extschema@._inbox_admit(declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
-    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id) THEN
+    verdict := @extschema@._inbox_admit(
+        declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
+    IF verdict.decision = 'duplicate'
+        OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id)
+    THEN
         IF verdict.decision = 'duplicate' AND intent <> 'fail' THEN
-            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);     -- raises an error if it is none
+            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);  -- raises an error if it is none
         END IF;
         PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty
         RETURN 'duplicate';
     ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
         PERFORM @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
+            verdict.rejected_because, intent = 'take');
     END IF;
     RETURN verdict.decision;
 END $$;
 
--- Claims a stored message if it is of this context, due, and first in line. Also returns what _inbox_open_message() returns.
+-- Claims a stored message if it is of this context, due, and first in line. Also returns what _inbox_open_message()
+-- returns.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text,
-    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
+    OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
     opened record := @extschema@._inbox_open_message(stored);
@@ -285,7 +335,8 @@ BEGIN
         is_claimed := head IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
         IF NOT is_claimed AND message.leased_until IS NOT NULL
-            AND (message.leased_alone OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
+            AND (message.leased_alone
+                OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
         THEN
             PERFORM @extschema@._inbox_clear_leases(instance.id);
         END IF;

@@ -1,5 +1,6 @@
--- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone decides who runs a
--- message. The "head" of a context is its first READY message, and a context is leased as long as its head is.
+-- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
+-- decides who runs a message. The "head" of a context is its first READY message, and a context is leased as long as
+-- its head is.
 
 -- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
@@ -9,12 +10,15 @@ BEGIN
         RETURN ARRAY(
             SELECT unnest(consumers)
             UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-            UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
-                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
+            -- Forced, although their type is not declared.
+            UNION SELECT m.message_type FROM @extschema@.sequenced_message m
+                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
+                  AND (m.next_attempt_at IS NULL) < true);
     END IF;
     RETURN ARRAY(
         WITH RECURSIVE type (name) AS (
-            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL ORDER BY 1, m.next_attempt_at LIMIT 1)
+            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
+                ORDER BY 1, m.next_attempt_at LIMIT 1)
             UNION ALL
             SELECT (
                 SELECT m.message_type FROM @extschema@.sequenced_message m
@@ -23,7 +27,8 @@ BEGIN
         SELECT t.name FROM type t);
 END $$;
 
--- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has seen.
+-- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has
+-- seen.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],
     OUT messages bigint[], OUT instances bigint[], OUT undecided bigint[])
@@ -38,10 +43,13 @@ BEGIN
         FROM (
             SELECT m.id, i.id AS instance, m.state
             FROM unnest(contexts) AS c (context)
-            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
+            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o
+                WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
             CROSS JOIN LATERAL (
-                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY') AND (o.next_attempt_at <= now) IS TRUE
+                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
+                FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY')
+                  AND (o.next_attempt_at <= now) IS TRUE
                 LIMIT 1) AS m
             WHERE i.id <> ALL (seen_instances)
             ORDER BY m.due LIMIT at_most) AS d;
@@ -56,21 +64,24 @@ BEGIN
         FROM unnest(types) AS t (name)
         CROSS JOIN (VALUES ('-infinity', border), (border, now)) AS r (after, until)
         CROSS JOIN LATERAL (
-            SELECT o.id, o.sequence_instance_id AS instance, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
+            SELECT o.id, o.sequence_instance_id AS instance, o.state,
+                @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
             FROM @extschema@.sequenced_message o
             WHERE o.message_type = t.name AND o.next_attempt_at > r.after AND o.next_attempt_at <= r.until
               AND CASE
                   WHEN o.leased_until > now THEN false
                   WHEN o.sequence_instance_id IS NULL THEN t.name = consumer AND o.id <> ALL (seen_messages)
                   ELSE o.sequence_instance_id <> ALL (seen_instances)
-                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) = consumer
+                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id)
+                          = consumer
               END
             ORDER BY o.next_attempt_at LIMIT at_most) AS m
         ORDER BY m.due, m.id LIMIT at_most) AS d;
 END $$;
 
--- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has locked, and so never
--- finds a message whose handler is running. It also skips the messages "except_for", with their contexts. "expired" are the heads that had a lease.
+-- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has
+-- locked, and so never finds a message whose handler is running. It also skips the messages "except_for", with their
+-- contexts. "expired" are the heads that had a lease.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
     declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
     OUT heads bigint[], OUT expired bigint[])
@@ -88,22 +99,29 @@ DECLARE
 BEGIN
     heads := '{}';
     IF except_for <> '{}' THEN
-        seen_instances := array_remove(ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)), NULL);
+        seen_instances := array_remove(
+            ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)),
+            NULL);
     END IF;
     WHILE wanted > 0 LOOP
         due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
         EXIT WHEN due.messages IS NULL;
-        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances) FOR NO KEY UPDATE SKIP LOCKED);
+        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances)
+            FOR NO KEY UPDATE SKIP LOCKED);
         FOREACH instance IN ARRAY locked LOOP
             CONTINUE WHEN array_position(due.undecided, instance) IS NULL;
             PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
         candidates := ARRAY(
-            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance) END
+            SELECT CASE
+                WHEN d.instance IS NULL THEN d.id
+                ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance)
+            END
             FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
             WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
         now := clock_timestamp();
-        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL) INTO heads, expired
+        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL)
+        INTO heads, expired
         FROM (
             SELECT m.id, m.leased_until FROM @extschema@.sequenced_message m
             WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
@@ -116,10 +134,11 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
--- delivered alone. If that lease expires too, it has failed.
+-- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a
+-- "suspect", to be delivered alone. If that lease expires too, it has failed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[], max_attempts integer, backoff interval,
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
+    max_attempts integer, backoff interval,
     OUT heads bigint[], OUT suspect bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -131,11 +150,13 @@ BEGIN
         heads := locked.heads;
         EXIT WHEN locked.expired IS NULL;
         FOR expired IN
-            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired) ORDER BY array_position(locked.expired, m.id)
+            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired)
+            ORDER BY array_position(locked.expired, m.id)
         LOOP
             IF expired.leased_alone THEN
                 PERFORM @extschema@._inbox_fail_claimed(
-                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(expired.sequence_instance_id),
+                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END,
+                    @extschema@._inbox_lock_instance(expired.sequence_instance_id),
                     @extschema@._inbox_without_content(expired), NULL,
                     'the lease expired: the consumer crashed while it handled the message, or never took it',
                     max_attempts, backoff, false);
@@ -148,10 +169,12 @@ BEGIN
     END LOOP;
 END $$;
 
--- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting ones at the next
--- positions. Returns the READY messages in order, how many waiting "followers" each has, and the "last_followers".
+-- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting
+-- ones at the next positions. Returns the READY messages in order, how many waiting "followers" each has, and the
+-- "last_followers".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(
-    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[], OUT total integer)
+    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[],
+    OUT total integer)
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
@@ -162,12 +185,14 @@ BEGIN
         followers := array_fill(0, ARRAY[total]);
         RETURN;
     END IF;
-    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]), sum(1 + cardinality(waiting.ids))
+    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]),
+        sum(1 + cardinality(waiting.ids))
     INTO ready, followers, last_followers, total
     FROM unnest(heads) AS h (id)
     CROSS JOIN LATERAL (
         SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l WHERE l.id = o.sequence_instance_id) AS is_in_turn
+            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l
+            WHERE l.id = o.sequence_instance_id) AS is_in_turn
         FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m
     CROSS JOIN LATERAL (
         SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END AS ids FROM (
@@ -177,7 +202,8 @@ BEGIN
     CROSS JOIN LATERAL (
         SELECT ARRAY(
             SELECT w.id FROM (
-                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after FROM @extschema@.sequenced_message o
+                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+                FROM @extschema@.sequenced_message o
                 WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
                 ORDER BY o.position LIMIT at_most) AS w
             WHERE w.after = m.position AND m.is_in_turn AND others.ids IS NULL) AS ids
@@ -185,10 +211,12 @@ BEGIN
     CROSS JOIN unnest(h.id || others.ids) AS r (id);
 END $$;
 
--- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few contexts with long runs: that
--- is cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many contexts as it takes.
+-- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few
+-- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
+-- one fills up with as many contexts as it takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer, lease interval,
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
+    lease interval,
     max_attempts integer, backoff interval, OUT ready bigint[], OUT followers integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -235,7 +263,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
     contexts text[] DEFAULT NULL, max_per_context integer DEFAULT NULL)
 RETURNS TABLE (
-    id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb, payload_text text,
+    id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb,
+    payload_text text,
     attempts integer, alone boolean, message_id bigint)
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
@@ -244,23 +273,31 @@ DECLARE
     positioned boolean := @extschema@._inbox_has_positions(declared);
     leased     record;
 BEGIN
-    PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
-        @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
-        @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    leased := @extschema@._inbox_lease(declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
+    PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
+    PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
+    PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
+    PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
+    PERFORM @extschema@._inbox_check_delay('lease', lease);
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    leased := @extschema@._inbox_lease(
+        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
     RETURN QUERY
         SELECT m.idempotence_id, coalesce(run.context, m.invalid ->> 'context'),
-            m.payload, coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
+            m.payload, coalesce(
+                m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
             coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
             m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
         FROM unnest(leased.ready, leased.followers) WITH ORDINALITY AS r (id, followers, n)
         CROSS JOIN LATERAL (
-            SELECT o.sequence_instance_id AS instance, (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
+            SELECT o.sequence_instance_id AS instance, (
+                SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
             FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS run
         CROSS JOIN LATERAL (
             SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id
             UNION ALL (
-                SELECT o.* FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
+                SELECT o.* FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
                 ORDER BY o.position LIMIT r.followers)) AS m
         ORDER BY r.n, m.position;
 END $$;

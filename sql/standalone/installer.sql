@@ -1,11 +1,12 @@
 -- sequential_inbox @CARGO_VERSION@ as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
--- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one that
--- SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
+-- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
+-- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
 -- docs/managed.md explains the rest.
 DO $install$
 DECLARE
-    home         text := quote_ident(coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
+    home         text := quote_ident(
+        coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
     others       text;
     installed    text;
     search_path  text := current_setting('search_path');
@@ -42,15 +43,16 @@ BEGIN
     END IF;
 
     PERFORM set_config('client_min_messages', 'warning', true);
-    -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an error shows it.
-    -- This file has no question mark, because some drivers take each one for a parameter.
+    -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an
+    -- error shows it. This file has no question mark, because some drivers take each one for a parameter.
     FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
 
 @include sql/install/snapshot.sql
 @include sql/install/inventory.list
 @include sql/standalone.list
 @include sql/standalone/access.sql
-$script$, '@extschema@', home), replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
+$script$, '@extschema@', home),
+replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP
         EXECUTE statement;

@@ -1,4 +1,5 @@
--- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in UTF-8.
+-- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in
+-- UTF-8.
 
 -- There are no statistics.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
@@ -66,10 +67,12 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
-    FROM @extschema@._inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
+    FROM @extschema@._inbox_receive(
+        message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
+    'in_flight';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
@@ -96,7 +99,8 @@ LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
     'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -114,5 +118,6 @@ COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
     'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
 -- Only the compiled library uses the filter.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN false;

@@ -10,7 +10,8 @@ SET LOCAL search_path TO pg_catalog, pg_temp;
 
 -- Payloads have moved to sequenced_message. A role that could not read them must not be able to read them now.
 SELECT @extschema@._inbox_run_outside_script(format(
-    'REVOKE SELECT ON %1$s FROM %2$s CASCADE; GRANT SELECT (%3$s) ON %1$s TO %2$s', g.target, @extschema@._inbox_grantee(g.grantee),
+    'REVOKE SELECT ON %1$s FROM %2$s CASCADE; GRANT SELECT (%3$s) ON %1$s TO %2$s', g.target,
+    @extschema@._inbox_grantee(g.grantee),
     (SELECT string_agg(quote_ident(p.column_name), ', ') FROM @extschema@._inbox_relation_privileges() p
      WHERE p.access = 'monitor' AND p.name = 'sequenced_message'))::cstring)
 FROM @extschema@._inbox_grants() g
