@@ -1,11 +1,12 @@
 -- sequential_inbox 0.6.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
--- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one that
--- SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
+-- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
+-- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
 -- docs/managed.md explains the rest.
 DO $install$
 DECLARE
-    home         text := quote_ident(coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
+    home         text := quote_ident(
+        coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
     others       text;
     installed    text;
     search_path  text := current_setting('search_path');
@@ -42,11 +43,12 @@ BEGIN
     END IF;
 
     PERFORM set_config('client_min_messages', 'warning', true);
-    -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an error shows it.
-    -- This file has no question mark, because some drivers take each one for a parameter.
+    -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an
+    -- error shows it. This file has no question mark, because some drivers take each one for a parameter.
     FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
 
--- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares with this.
+-- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares
+-- with this.
 DO $$
 BEGIN
     PERFORM set_config('inbox_install.snapshot', coalesce(jsonb_agg(o), '[]')::text, true)
@@ -63,12 +65,13 @@ BEGIN
         WHERE c.relnamespace = '@extschema@'::regnamespace AND c.relkind IN ('r', 'v', 'S')
     ) AS o (catalog, id, name, column_name, owner, acl);
 END $$;
-
--- Every function and procedure of the inbox. tests/install fails if this list and the catalog differ.
+-- Every function and procedure of the inbox. scripts/internals.awk adds the internal ones, except those of the owner.
+-- A test fails if this list and the catalog differ.
 --
---     access     who may call it. An operator may call those of consumers and monitors too, and "any" stands for all three.
+--     access     who may call it. An operator may also call those of consumers and monitors; "any" is all three.
 --     edition    where it exists. "uncompiled" is inbox.sql, and the extension in a database that is not in UTF-8.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_functions() RETURNS TABLE (signature text, audience text, access text, edition text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_functions()
+RETURNS TABLE (signature text, audience text, access text, edition text)
 LANGUAGE sql IMMUTABLE AS $$
 SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('public', 'any', 'both', ARRAY[
@@ -99,10 +102,14 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean)',
         'inbox_receive_batch(text[], text[], text[], bytea[], bytea[], jsonb[], bigint[])',
-        'inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
-        'inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
-        'inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
-        'inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text)',
+        'inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
         'inbox_sequence(text, text)',
         'inbox_sequence(text, uuid)',
         'inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text)',
@@ -140,331 +147,359 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_stat_reset(boolean)']),
     ('public', 'owner', 'standalone', ARRAY[
         'inbox_version()']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_accept(sequence_type, sequenced_message, bytea, sequence_instance, bigint, text, text, text, boolean)',
-        '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], bigint[])',
-        '_inbox_admit(sequence_type, text, text, text, bigint, boolean)',
-        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], text)',
-        '_inbox_advance(sequence_type, sequence_instance, bigint)',
-        '_inbox_always_has_instance(sequence_type)',
-        '_inbox_annotate_claim(text, text, jsonb)',
-        '_inbox_any_changes_context(text[], text[], text[], integer[])',
-        '_inbox_any_is_known_as(text[], text[], integer[])',
-        '_inbox_are_claimed(sequence_type, text[], text[], integer[])',
-        '_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)',
-        '_inbox_arrival_claim(sequence_type, text, text, text)',
-        '_inbox_arrival_is_complete(sequence_type, bigint)',
-        '_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)',
-        '_inbox_arrival_releasable(sequence_type, bigint)',
-        '_inbox_arrival_retention()',
-        '_inbox_arrival_waits_for(sequence_type, bigint)',
-        '_inbox_as_text(bytea)',
-        '_inbox_backdating()',
-        '_inbox_backoff(integer, integer, interval)',
-        '_inbox_busy_instance(text, text)',
-        '_inbox_by_instance(bigint[], integer[])',
-        '_inbox_catch_up(sequence_type, sequence_instance)',
-        '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])',
-        '_inbox_check_batch_size(text, integer)',
-        '_inbox_check_consumer(text)',
-        '_inbox_check_content(bytea, bytea, jsonb)',
-        '_inbox_check_count(text, integer)',
-        '_inbox_check_delay(text, interval)',
-        '_inbox_check_duplicate(sequence_type, text, sequenced_message, boolean)',
-        '_inbox_check_key(text, text, text, text)',
-        '_inbox_check_limit(text, bigint, bigint, text)',
-        '_inbox_check_not_stored_since(text[], text)',
-        '_inbox_check_parallel(text, anyarray, integer)',
-        '_inbox_check_position(text, bigint)',
-        '_inbox_check_retry_policy(integer, interval)',
-        '_inbox_check_row_security()',
-        '_inbox_check_snapshot(regclass[])',
-        '_inbox_check_text(text, text, integer)',
-        '_inbox_check_type(text, text)',
-        '_inbox_choose_heads(sequence_type, text, text[], integer, bigint[], integer, interval)',
-        '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])',
-        '_inbox_claim_batch(text, text[])',
-        '_inbox_claim_delivery(sequence_type, bigint, text, text[], text)',
-        '_inbox_claim_in_turn(bigint, text)',
-        '_inbox_claim_names(sequence_type, text, text, text)',
-        '_inbox_claim_out_of_line(sequence_type, text, text, bigint)',
-        '_inbox_claim_plain(text, text)',
-        '_inbox_claim_sequenced(text, text, bigint)',
-        '_inbox_claim_sorted(text, text[])',
-        '_inbox_claim_stored(sequence_type, sequenced_message)',
-        '_inbox_claiming_instance(text, text)',
-        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)',
-        '_inbox_clear_leases(bigint)',
-        '_inbox_close_instances(bigint[], interval)',
-        '_inbox_closed_retention(sequence_type)',
-        '_inbox_completed_by_batch(sequence_type, bigint[])',
-        '_inbox_condition_holds(jsonb, jsonb)',
-        '_inbox_conditions_are_complete(sequence_type, bigint, boolean)',
-        '_inbox_conditions_blocker(sequence_type, bigint, text, text)',
-        '_inbox_conditions_completed(sequence_type, bigint[])',
-        '_inbox_conditions_have_line(sequence_type)',
-        '_inbox_conditions_plan(sequence_type, bigint[], text[], integer[], boolean)',
-        '_inbox_conditions_releasable(sequence_type, bigint, boolean)',
-        '_inbox_conditions_wait_for(sequence_type, bigint, text[])',
-        '_inbox_confirm_claim(sequence_type, text, text[], text)',
-        '_inbox_consumer_declaration(text)',
-        '_inbox_count(text, text, text)',
-        '_inbox_count_decisions(boolean, text, text, bigint)',
-        '_inbox_count_many(text, text, text, bigint)',
-        '_inbox_create_instances(sequence_type, text[], bigint[], integer[])',
-        '_inbox_decide(sequence_type, sequence_instance, text, text, bigint, boolean)',
-        '_inbox_declaration(text)',
-        '_inbox_declaration_for(text, text, text)',
-        '_inbox_decode_ranges(bigint[])',
-        '_inbox_default_settings()',
-        '_inbox_delete_claim(sequence_type, text, text, bigint, boolean)',
-        '_inbox_delete_plain_claim(text, text, boolean)',
-        '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])',
-        '_inbox_delivery(sequence_type, text, text, text, bytea, text, bigint, bytea, jsonb)',
-        '_inbox_describe_duplicate(sequence_type, text, sequenced_message)',
-        '_inbox_due_at(text, timestamp with time zone, timestamp with time zone)',
-        '_inbox_due_messages(text, text[], text[], integer, bigint[], bigint[])',
-        '_inbox_due_types(text[])',
-        '_inbox_encode_ranges(int8multirange)',
-        '_inbox_enter_ring()',
-        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)',
-        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, integer, interval, boolean)',
-        '_inbox_fast_find(text, text[])',
-        '_inbox_find_in_ring(text, text[])',
-        '_inbox_find_in_table(sequence_type, text, text[])',
-        '_inbox_find_instances(text, text[])',
-        '_inbox_find_message(text, text, boolean)',
-        '_inbox_find_packed(text, text[])',
-        '_inbox_find_runs(bigint[], text[], text[], integer[])',
-        '_inbox_find_sealed(text, text[], integer)',
-        '_inbox_first_in_line(sequence_type, bigint)',
-        '_inbox_first_of_type(sequence_type, bigint, text)',
-        '_inbox_first_position(sequence_type)',
-        '_inbox_forget_claim(sequence_type, text, text)',
-        '_inbox_given_position(sequence_type, bigint)',
-        '_inbox_guard_commit(boolean)',
-        '_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)',
-        '_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])',
-        '_inbox_hand_out_first(sequence_instance)',
-        '_inbox_hand_out_plain(bigint)',
-        '_inbox_hand_out_records(sequence_type, bigint[])',
-        '_inbox_has_claims(text, boolean)',
-        '_inbox_has_expired(timestamp with time zone)',
-        '_inbox_has_line(sequence_type)',
-        '_inbox_has_positions(sequence_type)',
-        '_inbox_has_unfinished(bigint)',
-        '_inbox_has_unique_key(regclass)',
-        '_inbox_hash(uuid, text, text)',
-        '_inbox_insert_claim(sequence_type, text, text, bigint, text)',
-        '_inbox_insert_claims(sequence_type, text[], text[], bigint[], integer[], text[])',
-        '_inbox_insert_new_claims(text, text[])',
-        '_inbox_insert_plain_claim(text, text)',
-        '_inbox_insert_plain_claims(text, text[])',
-        '_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)',
-        '_inbox_instance_expiry(sequence_type)',
-        '_inbox_is_claimed(sequence_type, text, text)',
-        '_inbox_is_claimed_as(text[], text)',
-        '_inbox_is_complete(sequence_type, bigint, boolean)',
-        '_inbox_is_full(inbox_claim_ring)',
-        '_inbox_is_guarded()',
-        '_inbox_is_own_claim(sequence_type, text, text, bigint)',
-        '_inbox_is_own_write(xid)',
-        '_inbox_is_packed(text, text)',
-        '_inbox_is_recording(sequence_type)',
-        '_inbox_is_stored(text, text)',
-        '_inbox_is_stream(text, text[])',
-        '_inbox_is_stream_name(text)',
-        '_inbox_is_substitute_id(text)',
-        '_inbox_is_untyped(sequence_type)',
-        '_inbox_is_valid_key(text, text)',
-        '_inbox_keep_claim(text, text, integer)',
-        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)',
-        '_inbox_keep_streams(integer)',
-        '_inbox_key_type(boolean, text, text, text)',
-        '_inbox_lacks_claims(inbox_claim_run)',
-        '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)',
-        '_inbox_lock_batch(sequence_type, text[], integer[])',
-        '_inbox_lock_context(sequence_type, text)',
-        '_inbox_lock_declarations()',
-        '_inbox_lock_given_instance(bigint)',
-        '_inbox_lock_heads(sequence_type, text, text[], integer, bigint[])',
-        '_inbox_lock_instance(bigint)',
-        '_inbox_lock_old_instance(text, text, text, text)',
-        '_inbox_lock_plain_claim(text, text)',
-        '_inbox_mark_all_processed(sequence_type, text, text[], timestamp with time zone)',
-        '_inbox_mark_processed(sequence_type, text, text, timestamp with time zone, boolean)',
-        '_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)',
-        '_inbox_may_be_complete(bigint, text)',
-        '_inbox_may_use_ring(text, boolean)',
-        '_inbox_message_has_passed(bigint)',
-        '_inbox_missing_types(bigint, jsonb, text[])',
-        '_inbox_move_run_end(sequenced_message)',
-        '_inbox_names_of(text)',
-        '_inbox_new_message(text, text, bigint, bytea, jsonb)',
-        '_inbox_next_rotation(inbox_claim_ring)',
-        '_inbox_no_payload()',
-        '_inbox_no_payload_text()',
-        '_inbox_notify(bigint[])',
-        '_inbox_open_line(sequence_type, sequence_instance)',
-        '_inbox_open_message(bigint)',
-        '_inbox_ordinary_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])',
-        '_inbox_outlives_ring(sequence_type)',
-        '_inbox_overdue_reason(sequence_type)',
-        '_inbox_packed_claims(text, text)',
-        '_inbox_page(bytea, bigint)',
-        '_inbox_page_has(bytea, bytea, bigint)',
-        '_inbox_passed_types(bigint, text[])',
-        '_inbox_payload(bytea, text)',
-        '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
-        '_inbox_place_in_line(bigint, sequenced_message)',
-        '_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)',
-        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean)',
-        '_inbox_portable_bytes(text)',
-        '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)',
-        '_inbox_position_is_complete(sequence_type, bigint)',
-        '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)',
-        '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)',
-        '_inbox_position_plan(sequence_type, bigint[], text[], bigint[], integer[], boolean)',
-        '_inbox_position_releasable(sequence_instance)',
-        '_inbox_position_save_start(sequence_type, sequence_instance)',
-        '_inbox_position_start(sequence_type, sequence_instance, bigint)',
-        '_inbox_position_waits_for(bigint)',
-        '_inbox_prefix(bytea)',
-        '_inbox_processed_types(bigint, text[])',
-        '_inbox_put(sequence_type, text, text, sequenced_message, bytea)',
-        '_inbox_raise_bad_messages(text)',
-        '_inbox_raise_invalid(text, text, text)',
-        '_inbox_raise_no_instance(bigint)',
-        '_inbox_raise_not_done()',
-        '_inbox_raise_processed_here(text)',
-        '_inbox_raise_undeclared(text, text)',
-        '_inbox_read_parameter(text)',
-        '_inbox_read_ring()',
-        '_inbox_read_run(integer)',
-        '_inbox_read_setting(text)',
-        '_inbox_read_status()',
-        '_inbox_ready_runs()',
-        '_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
-        '_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)',
-        '_inbox_releasable(sequence_type, sequence_instance, boolean)',
-        '_inbox_release_successors(sequence_type, sequence_instance, bigint)',
-        '_inbox_remember_attempts(text, text, boolean, integer)',
-        '_inbox_renew_claims(text, text[])',
-        '_inbox_renew_old_claims(text, text[], timestamp with time zone)',
-        '_inbox_reopen(sequence_type, sequence_instance)',
-        '_inbox_replace_setting()',
-        '_inbox_requeue(sequence_type, sequence_instance, sequenced_message)',
-        '_inbox_resolve_failure(text, text, bigint)',
-        '_inbox_rest_of_batch(boolean[], text[], text[], text[])',
-        '_inbox_return_packed(text, text, bigint)',
-        '_inbox_ring_has(text, text)',
-        '_inbox_ring_name(sequence_type, text)',
-        '_inbox_ring_problems()',
-        '_inbox_ring_tables()',
-        '_inbox_rows_in_runs(inbox_claim_ring)',
-        '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[], jsonb[])',
-        '_inbox_save_instance(sequence_type, sequence_instance)',
-        '_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text)',
-        '_inbox_search_run(integer, bigint, bytea[])',
-        '_inbox_sequence_of(text)',
-        '_inbox_set_lock_timeout(text)',
-        '_inbox_settle(sequence_type, sequence_instance)',
-        '_inbox_shorten(text)',
-        '_inbox_store_failure(sequenced_message, bytea)',
-        '_inbox_store_message(sequenced_message, bytea)',
-        '_inbox_stored_copy(text, text[], text)',
-        '_inbox_stores(bigint, text)',
-        '_inbox_stream_name(text)',
-        '_inbox_substitute_id(text, sequenced_message, bytea)',
-        '_inbox_suspects()',
-        '_inbox_sweep(text[])',
-        '_inbox_take(sequence_type, text, text, sequenced_message, bytea)',
-        '_inbox_take_head(sequence_type, text, text, text)',
-        '_inbox_try_hand_out(bigint, bigint)',
-        '_inbox_try_lock_batch(sequence_type, text[], integer[])',
-        '_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)',
-        '_inbox_type_of(text)',
-        '_inbox_types_in(text[], integer[])',
-        '_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])',
-        '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)',
-        '_inbox_waits_for(bigint, text[])',
-        '_inbox_warn_of_missing_context(text, text)',
-        '_inbox_with_successors(bigint[], integer)',
-        '_inbox_without_content(sequenced_message)',
-        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message, text, interval, integer)']),
-    ('internal', 'any', 'extension', ARRAY[
-        '_inbox_check_dump(regclass)']),
-    ('internal', 'any', 'uncompiled', ARRAY[
-        '_inbox_try_claim(text, text, bigint)']),
-    ('internal', 'monitor', 'both', ARRAY[
-        '_inbox_claim_samples()',
-        '_inbox_instance_samples()',
-        '_inbox_library_samples()',
-        '_inbox_message_samples()',
-        '_inbox_status_samples()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_suspects()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_require_read_committed()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_refuse_to_strand(sequence_type, sequence_type)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_check_declaration(text, interval, jsonb, text, text, interval)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remember_types(text, sequence_type)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_was_stream(sequence_message_type[])']),
     ('internal', 'operator', 'both', ARRAY[
-        '_inbox_allocate_run()',
-        '_inbox_check_declaration(text, interval, jsonb, text, text, interval)',
-        '_inbox_check_order(sequence_message_type[])',
-        '_inbox_count_oldest(inbox_claim_ring, bigint)',
-        '_inbox_count_strings(jsonb)',
-        '_inbox_dissolve_line(bigint)',
-        '_inbox_empty_chosen(inbox_claim_ring, boolean, inbox_claim_run[])',
-        '_inbox_empty_table(regclass)',
-        '_inbox_empty_tables(integer, text[])',
-        '_inbox_end_instance(sequence_type, bigint, text, boolean, text)',
-        '_inbox_end_of_gap(sequence_type, sequence_instance)',
-        '_inbox_end_overdue_instances(integer)',
-        '_inbox_expire_claim_range(text, text, timestamp with time zone, integer)',
-        '_inbox_expire_messages(integer)',
-        '_inbox_expire_stream_claims(integer)',
-        '_inbox_flags()',
-        '_inbox_force(sequence_type, sequence_instance, sequenced_message)',
-        '_inbox_free_runs()',
-        '_inbox_gate_adapts()',
-        '_inbox_gate_holders()',
-        '_inbox_gate_timeout(integer)',
-        '_inbox_give_back_claims()',
-        '_inbox_has_kept_claims(timestamp with time zone)',
-        '_inbox_has_readers(regclass)',
-        '_inbox_housekeeping_deadline(interval)',
-        '_inbox_is_intact(inbox_claim_run, bigint, bigint)',
-        '_inbox_is_replica()',
-        '_inbox_is_visible_to_all(xid, timestamp with time zone)',
-        '_inbox_lock_table(regclass)',
-        '_inbox_may_rotate(inbox_claim_ring)',
-        '_inbox_merge_begin()',
-        '_inbox_merge_candidates(integer[])',
-        '_inbox_merge_input(inbox_claim_run, bigint, bigint)',
-        '_inbox_merge_runs(integer)',
-        '_inbox_note_housekeeping(integer, text[])',
-        '_inbox_old_runs(inbox_claim_ring)',
-        '_inbox_pack(integer)',
-        '_inbox_pack_claims(inbox_claim_ring, integer)',
-        '_inbox_packing_is_complete(inbox_claim_ring)',
-        '_inbox_packing_is_due(inbox_claim_ring)',
-        '_inbox_predecessors(jsonb, text)',
-        '_inbox_read_type(text, jsonb)',
-        '_inbox_read_types(text, jsonb)',
-        '_inbox_reconsider(sequence_type, sequence_instance)',
-        '_inbox_refuse_to_strand(sequence_type, sequence_type)',
-        '_inbox_remember_types(text, sequence_type)',
-        '_inbox_removable_instances(bigint[], integer)',
-        '_inbox_remove_dead_letters(integer)',
-        '_inbox_remove_kept_claims(integer)',
-        '_inbox_remove_leftovers(integer)',
-        '_inbox_require_read_committed()',
-        '_inbox_rotate(inbox_claim_ring)',
-        '_inbox_start_over(sequenced_message)',
-        '_inbox_statement_timeout()',
-        '_inbox_table_locks()',
-        '_inbox_was_stream(sequence_message_type[])',
-        '_inbox_write_declaration(sequence_type, sequence_type, sequence_message_type[])',
-        '_inbox_write_filter()',
-        '_inbox_write_pages(integer, bigint, bytea[])']),
-    ('internal', 'operator', 'extension', ARRAY[
-        '_inbox_note_worker_error(text)',
-        '_inbox_work()']),
+        '_inbox_write_declaration(sequence_type, sequence_type, sequence_message_type[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_is_replica()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_note_housekeeping(integer, text[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_housekeeping_deadline(interval)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_flags()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_count_strings(jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_bad_messages(text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_predecessors(jsonb, text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_read_type(text, jsonb)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_check_order(sequence_message_type[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_read_types(text, jsonb)']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_message_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_instance_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_claim_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_status_samples()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_start_over(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_force(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_status()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_text(text, text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_limit(text, bigint, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_content(bytea, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_shorten(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_key(text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_valid_key(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_invalid(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_count(text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_batch_size(text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_delay(text, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_set_lock_timeout(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_default_settings()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_setting(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_replace_setting()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_tables()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_row_security()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_run(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rows_in_runs(inbox_claim_ring)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_problems()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_table_locks()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_gate_holders()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_has_readers(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_gate_adapts()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_statement_timeout()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_gate_timeout(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_unique_key(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_candidates(integer[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_begin()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_input(inbox_claim_run, bigint, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_runs(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_portable_bytes(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hash(uuid, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_prefix(bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_page(bytea, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_page_has(bytea, bytea, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_search_run(integer, bigint, bytea[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_packed(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_packed(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_keep_claim(text, text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_return_packed(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_full(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_packing_is_due(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_count_oldest(inbox_claim_ring, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_pack_claims(inbox_claim_ring, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_packing_is_complete(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_pack(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_sealed(text, text[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_new_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_has(text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delete_plain_claim(text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_ring()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_next_rotation(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_has_kept_claims(timestamp with time zone)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_may_rotate(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_old_runs(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_rotate(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_empty_chosen(inbox_claim_ring, boolean, inbox_claim_run[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_empty_tables(integer, text[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remove_kept_claims(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ready_runs()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_free_runs()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_lock_table(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_empty_table(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_allocate_run()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_write_pages(integer, bigint, bytea[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_expired(timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lacks_claims(inbox_claim_run)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_is_intact(inbox_claim_run, bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_snapshot(regclass[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_is_visible_to_all(xid, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stream_name(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stream_name(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_type_of(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_names_of(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_consumer(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_use_ring(text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_name(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_outlives_ring(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claiming_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_claimed(sequence_type, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_claimed_as(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_claim(sequence_type, text, text, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delete_claim(sequence_type, text, text, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_forget_claim(sequence_type, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_in_ring(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_renew_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_renew_old_claims(text, text[], timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_mark_processed(sequence_type, text, text, timestamp with time zone, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_remember_attempts(text, text, boolean, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotate_claim(text, text, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_own_write(xid)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_own_claim(sequence_type, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_claims(text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_packed_claims(text, text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_give_back_claims()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_sorted(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_in_table(sequence_type, text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_types_in(text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_are_claimed(sequence_type, text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_any_is_known_as(text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_insert_claims(sequence_type, text[], text[], bigint[], integer[], text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_mark_all_processed(sequence_type, text, text[], timestamp with time zone)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_expire_claim_range(text, text, timestamp with time zone, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_expire_stream_claims(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_fast_find(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stored(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stores(bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_processed_types(bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_be_complete(bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_parameter(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_count(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_count_many(text, text, text, bigint)']),
+    ('internal', 'any', 'extension', ARRAY['_inbox_check_dump(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_write_filter()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_library_samples()']),
+    ('internal', 'operator', 'extension', ARRAY['_inbox_work()']),
+    ('internal', 'operator', 'extension', ARRAY['_inbox_note_worker_error(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_plain(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_out_of_line(sequence_type, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_sequenced(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_batch(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_first(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_plain(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_hand_out(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sweep(text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_declaration_for(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_place_in_line(bigint, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_releasable(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_retention()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_waits_for(sequence_type, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_dissolve_line(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_warn_of_missing_context(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_lock_batch(sequence_type, text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_runs(bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_records(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[]'
+        ', text[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_condition_holds(jsonb, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_missing_types(bigint, jsonb, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_have_line(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_of_type(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_blocker(sequence_type, bigint, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_releasable(sequence_type, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_are_complete(sequence_type, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_wait_for(sequence_type, bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_plan(sequence_type, bigint[], text[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_completed(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_undeclared(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_declarations()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_declaration(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_untyped(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sequence_of(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_type(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_recording(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_given_position(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_positions(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_open_line(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decide(sequence_type, sequence_instance, text, text, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_save_instance(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_admit(sequence_type, text, text, text, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_releasable(sequence_type, sequence_instance, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_overdue_reason(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_complete(sequence_type, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_closed_retention(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_waits_for(bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_always_has_instance(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_completed_by_batch(sequence_type, bigint[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remove_dead_letters(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remove_leftovers(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_removable_instances(bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_keep_streams(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_end_overdue_instances(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_expire_messages(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_no_instance(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_instance(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_given_instance(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_instance_expiry(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_position(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_context(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_busy_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_close_instances(bigint[], interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_message_has_passed(bigint)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_accept(sequence_type, sequenced_message, bytea, sequence_instance, bigint, text, text, text, boole'
+        'an)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_catch_up(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_processed_here(text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message, text,'
+        ' interval, integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_position(text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decode_ranges(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_encode_ranges(int8multirange)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_start(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_save_start(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_releasable(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_is_complete(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_waits_for(bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_end_of_gap(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_position_plan(sequence_type, bigint[], text[], bigint[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_backdating()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_at(text, timestamp with time zone, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_new_message(text, text, bigint, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_without_content(sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_message(text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_notify(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_move_run_end(sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_clear_leases(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_store_failure(sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_resolve_failure(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_stored(sequence_type, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_passed_types(bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_unfinished(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_parallel(text, anyarray, integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb'
+        '[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_any_changes_context(text[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[],'
+        ' jsonb[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rest_of_batch(boolean[], text[], text[], text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_no_payload()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_no_payload_text()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_payload(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_consumer_declaration(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_key_type(boolean, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_delivery(sequence_type, text, text, text, bytea, text, bigint, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_substitute_id(text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_substitute_id(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_duplicate(sequence_type, text, sequenced_message, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_not_stored_since(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_retry_policy(integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_backoff(integer, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, integer, interval, '
+        'boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_guard_commit(boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], integer, bigint[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], integer, bigint[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_choose_heads(sequence_type, text, text[], integer, bigint[], integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_with_successors(bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_as_text(bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_take(sequence_type, text, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_take_message(text, text, text, bytea, text, bigint, bytea, jsonb, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_put(sequence_type, text, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'uncompiled', ARRAY['_inbox_try_claim(text, text, bigint)']),
     ('internal', 'owner', 'both', ARRAY[
         '_inbox_close_new_objects()',
         '_inbox_drop_internals(oid[])',
@@ -488,7 +523,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_run_outside_script(cstring)'])
 ) AS l (audience, access, edition, signatures)
 $$;
-
 -- Every table, view and sequence of the inbox, and the privileges on them. tests/install fails if one is missing.
 
 -- inbox_reset() empties the tables that hold "state". A view holds "nothing", and a sequence "ids".
@@ -496,60 +530,75 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name te
 LANGUAGE sql IMMUTABLE AS $$
 SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
-    ('both', 'state', '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, _inbox_expiry_cursor}'),
+    ('both', 'state',
+        '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, '
+        '_inbox_expiry_cursor}'),
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
-    ('both', 'nothing', '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
-    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
+    ('both', 'nothing',
+        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
+    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
 $$;
 
--- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege if its
--- relation or column is new. If a version adds a privilege on an older relation, added_with names an object of that version.
+-- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege
+-- if its relation or column is new. If a version adds a privilege on an older relation, added_with names an object of
+-- that version.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_relation_privileges()
 RETURNS TABLE (access text, privilege text, name text, column_name text, added_with text)
 LANGUAGE sql IMMUTABLE AS $$
 WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19)))
 SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
-    ('any', 'SELECT', '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
-        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned, inbox_claim_kept,
-        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim, _inbox_plain_claim}', NULL),
+    ('any', 'SELECT',
+        '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
+        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned,
+        inbox_claim_kept,
+        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim,
+        _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
+    ('any', 'SELECT', '{inbox_paused_consumer}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
-    ('monitor', 'SELECT', '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
+    ('monitor', 'SELECT',
+        '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
         inbox_housekeeping_status, inbox_consumers}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
     ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
     ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
-    ('consumer', 'INSERT UPDATE DELETE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
+    ('consumer', 'INSERT UPDATE DELETE',
+        '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
 
-    ('operator', 'INSERT UPDATE DELETE', '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
+    ('operator', 'INSERT UPDATE DELETE',
+        '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'INSERT UPDATE', '{sequence_former_type}', NULL),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
+    ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
     ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
     ('operator', 'INSERT TRUNCATE', (TABLE packed), NULL),
     ('operator', 'SELECT INSERT TRUNCATE', '{_inbox_filter}', NULL)
-) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege), unnest(l.names) AS n (name)
+) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege),
+    unnest(l.names) AS n (name)
 UNION ALL
 SELECT 'consumer', 'UPDATE', 'sequence_type', 'declared_at', 'inbox_check'     -- for FOR SHARE
 UNION ALL     -- everything but payloads, keys and headers
-SELECT 'monitor', 'SELECT', 'sequenced_message', unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
-    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at, rejected_because, forgiven_attempts, label,
+SELECT 'monitor', 'SELECT', 'sequenced_message',
+    unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
+    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at, rejected_because,
+    forgiven_attempts, label,
     is_tombstone, invalid, leased_until, leased_alone}'::text[]), NULL
 $$;
-
--- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left alone.
+-- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left
+-- alone.
 
 -- The name of the schema only appears in front of a dot, where the documented way to rename it finds it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_schema() RETURNS regnamespace
@@ -562,10 +611,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_objects()
 RETURNS TABLE (catalog oid, id oid, name name, kind text, identity text, target text, owner oid, acl aclitem[],
     edition text, access text, is_internal boolean)
 LANGUAGE sql STABLE AS $$
-    SELECT p.tableoid, p.oid, p.proname, k.kind, p.oid::regprocedure::text, format('%s %s', k.kind, p.oid::regprocedure),
+    SELECT p.tableoid, p.oid, p.proname, k.kind, p.oid::regprocedure::text,
+        format('%s %s', k.kind, p.oid::regprocedure),
         p.proowner, p.proacl, f.edition, f.access, f.audience = 'internal'
     FROM @extschema@._inbox_functions() f
-    JOIN pg_proc p ON p.proname = split_part(f.signature, '(', 1)::name AND p.pronamespace = (SELECT @extschema@._inbox_schema())
+    JOIN pg_proc p ON p.proname = split_part(f.signature, '(', 1)::name
+        AND p.pronamespace = (SELECT @extschema@._inbox_schema())
         AND f.signature = format('%s(%s)', p.proname, replace(oidvectortypes(p.proargtypes), '@extschema@.', ''))
     CROSS JOIN LATERAL (SELECT CASE p.prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END) AS k (kind)
     UNION ALL
@@ -575,19 +626,23 @@ LANGUAGE sql STABLE AS $$
     FROM @extschema@._inbox_relations() r
     JOIN pg_class c ON c.relname = r.name::name AND c.relnamespace = (SELECT @extschema@._inbox_schema())
         AND c.relkind::text = CASE r.holds WHEN 'nothing' THEN 'v' WHEN 'ids' THEN 'S' ELSE 'r' END
-    WHERE r.edition = 'both' OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
+    WHERE r.edition = 'both'
+        OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
 $$;
 
--- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored without any.
+-- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored
+-- without any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_installed_internals() RETURNS SETOF regprocedure
 LANGUAGE sql STABLE AS $$
     SELECT p.oid::regprocedure FROM pg_proc p
     WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_'
-      AND (obj_description(p.oid, 'pg_proc') = 'internal' OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
+      AND (obj_description(p.oid, 'pg_proc') = 'internal'
+          OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
 $$;
 
--- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this, so an
--- internal function can change in any way. It also ends with this, when the views and triggers have let go of the rest.
+-- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
+-- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
+-- rest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -606,7 +661,6 @@ BEGIN
         EXECUTE 'DROP ROUTINE ' || unused;
     END LOOP;
 END $$;
-
 -- The same version may run again while consumers work, so it only replaces its functions.
 DO $$
 BEGIN
@@ -620,10 +674,11 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
 LANGUAGE sql RETURN '0.6.0';
 COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
-
 -- A session can only switch its notifications off. All other settings are in the table inbox_setting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
-LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequential_inbox.notify', true) = 'off' THEN 'off' END;
+LANGUAGE sql STABLE RETURN CASE
+    WHEN name = 'notify' AND current_setting('sequential_inbox.notify', true) = 'off' THEN 'off'
+END;
 -- The tables of the inbox.
 --
 -- Two rows hold the state of a message: its claim, and its record in sequenced_message.
@@ -638,8 +693,8 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --     processed       SKIPPED            was skipped by an operator
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
 --
--- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed out. A claim
--- without a record means that the message is processed.
+-- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
+-- out. A claim without a record means that the message is processed.
 --
 -- Nothing else is ever committed. inbox_check() finds every other combination. These rules prevent them:
 --
@@ -655,13 +710,15 @@ LANGUAGE sql STABLE RETURN CASE WHEN name = 'notify' AND current_setting('sequen
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
---   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to rewrite the table.
+--   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
+--     rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
---     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON CONFLICT,
---     its FOUND is wrong. A query cannot pass a whole row of a table to a function.
+--     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON
+--     CONFLICT, its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
--- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression again
--- in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY, SKIPPED, WAITING.
+-- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression
+-- again in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY,
+-- SKIPPED, WAITING.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -673,7 +730,8 @@ END $$;
 DO $$
 BEGIN
     IF NOT EXISTS (
-        SELECT FROM pg_constraint c WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
+        SELECT FROM pg_constraint c
+        WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
     THEN
         ALTER DOMAIN @extschema@._inbox_message_state DROP CONSTRAINT _inbox_message_state_check;
         ALTER DOMAIN @extschema@._inbox_message_state ADD CONSTRAINT _inbox_message_state_check
@@ -684,7 +742,8 @@ END $$;
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
     name            text COLLATE "C" PRIMARY KEY,
     retention       interval NOT NULL,
-    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (ordering IN ('conditions', 'position', 'arrival')),
+    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (
+        ordering IN ('conditions', 'position', 'arrival')),
     on_failure      text COLLATE "C" NOT NULL DEFAULT 'block' CHECK (on_failure = 'block' OR on_failure = 'skip'),
     recording_until timestamptz,
     expiry_grace    interval NOT NULL DEFAULT '0',
@@ -695,13 +754,16 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
 ALTER TABLE @extschema@.sequence_type
     ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
     ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
-COMMENT ON COLUMN @extschema@.sequence_type.options IS 'the options of its ordering that messages uses, such as keepOrder';
-COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS 'conditions ordering: one of its types belonged to a stream, whose claims still count';
+COMMENT ON COLUMN @extschema@.sequence_type.options IS
+    'the options of its ordering that messages uses, such as keepOrder';
+COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
+    'conditions ordering: one of its types belonged to a stream, whose claims still count';
 COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
 COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
 COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
 COMMENT ON COLUMN @extschema@.sequence_type.ordering IS
-    'conditions (release conditions), position (1, 2, 3 ... without gaps) or arrival (only failures hold messages back)';
+    'conditions (release conditions), position (1, 2, 3 ... without gaps) or arrival (only failures hold messages '
+    'back)';
 COMMENT ON COLUMN @extschema@.sequence_type.on_failure IS
     'block: successors wait for a failed message; skip: they do not';
 COMMENT ON COLUMN @extschema@.sequence_type.recording_until IS 'until then, no message waits; may be NULL';
@@ -709,10 +771,13 @@ COMMENT ON COLUMN @extschema@.sequence_type.expiry_grace IS 'how long after its 
 COMMENT ON COLUMN @extschema@.sequence_type.declared_at IS 'when the declaration was last changed';
 COMMENT ON COLUMN @extschema@.sequence_type.messages IS 'the message types, as they were declared';
 COMMENT ON COLUMN @extschema@.sequence_type.required_types IS
-    'the types that make an instance complete: all that are not optional; with position ordering, one of the final types';
+    'the types that make an instance complete: all that are not optional; with position ordering, one of the final '
+    'types';
 DO $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival') THEN
+    IF NOT EXISTS (SELECT FROM pg_constraint c
+        WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival')
+    THEN
         ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT sequence_type_ordering_check;
         ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
             CHECK (ordering IN ('conditions', 'position', 'arrival'));
@@ -742,11 +807,24 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
     was_stream    boolean NOT NULL,
     PRIMARY KEY (sequence_name, message_type)
 );
-COMMENT ON TABLE @extschema@.sequence_former_type IS 'Message types of earlier declarations, so that a redeclaration does not make known ids new';
+ALTER TABLE @extschema@.sequence_former_type
+    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now();
+COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS 'when the type was last declared';
+COMMENT ON TABLE @extschema@.sequence_former_type IS
+    'Message types of earlier declarations, so that a redeclaration does not make known ids new';
 COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
 COMMENT ON COLUMN @extschema@.sequence_former_type.message_type IS 'the type under which it has claimed messages';
-COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS 'it had no types, and claimed all messages under its own name';
+COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS
+    'it had no types, and claimed all messages under its own name';
 COMMENT ON COLUMN @extschema@.sequence_former_type.was_stream IS 'the ring may have its claims';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_paused_consumer (
+    consumer  text COLLATE "C" PRIMARY KEY,
+    paused_at timestamptz NOT NULL DEFAULT clock_timestamp()
+);
+COMMENT ON TABLE @extschema@.inbox_paused_consumer IS 'Paused consumers, written by inbox_pause()';
+COMMENT ON COLUMN @extschema@.inbox_paused_consumer.consumer IS 'a plain consumer or a sequence';
+COMMENT ON COLUMN @extschema@.inbox_paused_consumer.paused_at IS 'since when it is paused';
 
 -- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
 -- leaves room on the page for the UPDATE of every received message.
@@ -763,9 +841,13 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     processed_ahead    bigint[] NOT NULL DEFAULT '{}',
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
--- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the lookup of a context
--- from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does not imply the predicate.
-CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until) WHERE state IS NOT NULL;
+ALTER TABLE @extschema@.sequence_instance
+    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
+-- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
+-- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
+-- not imply the predicate.
+CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until)
+    WHERE state IS NOT NULL;
 DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
     'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
@@ -783,6 +865,8 @@ COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
     'position ordering: the position that is processed next';
 COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
+COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
+    'position ordering: positions before next_position that were not processed';
 COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
 COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
@@ -817,7 +901,8 @@ CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
 );
 COMMENT ON TABLE @extschema@._inbox_expiry_cursor IS 'internal';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
-COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS 'the last id that housekeeping has looked at; NULL: the round is complete';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
+    'the last id that housekeeping has looked at; NULL: the round is complete';
 
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
@@ -853,12 +938,15 @@ CREATE INDEX IF NOT EXISTS sequenced_message_instance
 CREATE INDEX IF NOT EXISTS sequenced_message_due
     ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
-    ON @extschema@.sequenced_message (sequence_instance_id, position) WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+    ON @extschema@.sequenced_message (sequence_instance_id, position)
+        WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
-    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL)) WHERE invalid IS NOT NULL;
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL))
+        WHERE invalid IS NOT NULL;
 CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
-      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
+      AND (state = 'FAILED' AND next_attempt_at IS NULL
+          OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
@@ -882,16 +970,23 @@ COMMENT ON COLUMN @extschema@.sequenced_message.headers IS 'the headers';
 COMMENT ON COLUMN @extschema@.sequenced_message.errors IS
     'the last 10 failures, the newest first: [{"at": time, "error": its first 2,000 characters}]';
 COMMENT ON COLUMN @extschema@.sequenced_message.rejected_because IS
-    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected it';
-COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS 'failures before an operator last retried it; they do not count against max_attempts';
+    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected '
+    'it';
+COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS
+    'failures before an operator last retried it; they do not count against max_attempts';
 COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
-COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS 'the payload is NULL because the message has none, not because it was left out';
-COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS 'if it was invalid when it arrived: its consumer, id, context and position';
+COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS
+    'the payload is NULL because the message has none, not because it was left out';
+COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS
+    'if it was invalid when it arrived: its consumer, id, context and position';
 COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
-    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead of it';
-COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS 'it was delivered alone, so the expiry of this lease counts as a failure';
+    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead '
+    'of it';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS
+    'it was delivered alone, so the expiry of this lease counts as a failure';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
-COMMENT ON INDEX @extschema@.sequenced_message_invalid IS 'finds the messages of a consumer whose type may not be declared';
+COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
+    'finds the messages of a consumer whose type may not be declared';
 COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
@@ -921,7 +1016,8 @@ BEGIN
 END $$;
 
 -- docs/reference.md has a table of all limits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF given > allowed THEN
@@ -933,7 +1029,8 @@ BEGIN
 END $$;
 
 -- Checks what the inbox stores of a message. inbox_next() and pg_dump fail if a row comes near to a gigabyte.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF greatest(octet_length(payload), octet_length(message_key), octet_length(headers::text)) > 1048576 THEN
@@ -971,8 +1068,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_check_count(argument text, given i
 LANGUAGE plpgsql AS $$
 BEGIN
     IF (given >= 1) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_text(argument, given::text, 20), @extschema@._inbox_raise_invalid(
-            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.', 'Leave it out for the default.');
+        PERFORM @extschema@._inbox_check_text(argument, given::text, 20);
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.',
+            'Leave it out for the default.');
     END IF;
 END $$;
 
@@ -1002,8 +1101,8 @@ BEGIN
 END $$;
 -- The tables of the claim ring and of packed claims.
 
--- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the other two are
--- sealed. See ring.sql.
+-- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the
+-- other two are sealed. See ring.sql.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     consumer     text COLLATE "C" NOT NULL,
     message_id   text COLLATE "C" NOT NULL,
@@ -1013,7 +1112,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
     attempts     integer,
     PRIMARY KEY (consumer, message_id)
 );
-COMMENT ON TABLE @extschema@.inbox_claim_0 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
@@ -1023,11 +1123,13 @@ COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
 COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
-COMMENT ON TABLE @extschema@.inbox_claim_1 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
-COMMENT ON TABLE @extschema@.inbox_claim_2 IS 'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
 
--- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at all
--- means generation 0, too.
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at
+-- all means generation 0, too.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
     generation       bigint PRIMARY KEY,
     sealed_at        timestamptz NOT NULL,
@@ -1049,10 +1151,12 @@ ALTER TABLE @extschema@.inbox_claim_ring
     ADD COLUMN IF NOT EXISTS packed_claims bigint;
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
     'consumer and message id of the last claim in the table that is emptied next that has been packed';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS 'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS
+    'when the last claim of this table was packed; NULL: not yet';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_claims IS 'how many claims of this table have been packed';
 COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
-COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS 'id, generation and pages of each run that a claim must read; NULL: there is none';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS
+    'id, generation and pages of each run that a claim must read; NULL: there is none';
 
 -- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
@@ -1064,12 +1168,17 @@ COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of som
 DO $$
 BEGIN
     -- Citus cannot do this in an upgrade.
-    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes') THEN
+    IF (SELECT a.attstorage <> 'p' FROM pg_attribute a
+        WHERE a.attrelid = '@extschema@.inbox_packed_0'::regclass AND a.attname = 'hashes')
+    THEN
         ALTER TABLE @extschema@.inbox_packed_0 ALTER hashes SET STORAGE PLAIN;
     END IF;
     FOR i IN 0 .. 19 LOOP
-        EXECUTE format('CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', i);
-        EXECUTE format('COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
+        EXECUTE format(
+            'CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_%s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)',
+            i);
+        EXECUTE format(
+            'COMMENT ON TABLE @extschema@.inbox_packed_%s IS ''Packed claims: one of the 20 tables for runs''', i);
     END LOOP;
 END $$;
 
@@ -1089,7 +1198,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
 COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
-COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS 'the generation of the ring in which the newest of the claims were made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS
+    'the generation of the ring in which the newest of the claims were made';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
 COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
@@ -1105,11 +1215,13 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
 );
 COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
 COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
-COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS 'it does not count in runs of an older generation of the ring';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS
+    'it does not count in runs of an older generation of the ring';
 
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
-COMMENT ON TABLE @extschema@.inbox_claim_kept IS 'Old claims with more than their key: attributes, attempts, or the time of processing';
+COMMENT ON TABLE @extschema@.inbox_claim_kept IS
+    'Old claims with more than their key: attributes, attempts, or the time of processing';
 
 -- Each housekeeping inserts a row and deletes the others. With an UPDATE, concurrent calls would wait for each other.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
@@ -1117,18 +1229,20 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
     gate_failures integer NOT NULL,
     gate_holders  text[]
 );
-COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS 'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
+COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS
+    'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.ran_at IS 'when the call ended';
-COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS 'how many attempts in a row to lock the ring and its tables have failed';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS
+    'how many attempts in a row to lock the ring and its tables have failed';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
     'the virtual transactions that had claims when an attempt with the longest timeout began';
--- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key there would
--- detect that, but raises 23505 during REINDEX CONCURRENTLY.
+-- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key
+-- there would detect that, but raises 23505 during REINDEX CONCURRENTLY.
 
 -- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
 --
--- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it while it plans
--- the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
+-- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it
+-- while it plans the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unique_key(claims regclass) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -1144,11 +1258,13 @@ BEGIN
         DETAIL = 'The inbox cannot detect duplicates without it.',
         HINT = 'Add the primary key again.';
 END $$;
--- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to close it, so the
--- attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+-- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to
+-- close it, so the attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+-- Access: operator.
 
 -- The locks on this database's tables that are held or awaited.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_table_locks() RETURNS TABLE (target oid, pid integer, holder text, mode text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_table_locks()
+RETURNS TABLE (target oid, pid integer, holder text, mode text)
 LANGUAGE sql AS $$
     SELECT l.relation, l.pid, l.virtualtransaction, l.mode FROM pg_locks l
     WHERE l.locktype = 'relation' AND l.mode <> 'SIReadLock'
@@ -1157,7 +1273,8 @@ LANGUAGE sql AS $$
 -- The transactions that have claims, or are waiting to make one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_holders() RETURNS TABLE (pid integer, holder text)
 LANGUAGE sql AS $$
-    SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
+    SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l
+    WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
 
 -- Whether somebody has a lock on a table that closing the gate would not end: a dump, a report or VACUUM.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_readers(claims regclass) RETURNS boolean
@@ -1165,13 +1282,15 @@ LANGUAGE sql AS $$
     SELECT EXISTS (
         SELECT FROM @extschema@._inbox_table_locks() l WHERE l.pid IS DISTINCT FROM pg_backend_pid()
         GROUP BY l.holder
-        HAVING bool_or(l.target = claims) AND NOT bool_or(l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ~ '^(Row|Exclusive)')) $$;
+        HAVING bool_or(l.target = claims)
+            AND NOT bool_or(l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ~ '^(Row|Exclusive)')) $$;
 
 -- Whether rotation_lock_timeout has its default. Only then is it raised after failed attempts.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_adapts() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
+    RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL
+        AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
         SELECT d.value FROM @extschema@._inbox_default_settings() d WHERE d.name = 'rotation_lock_timeout');
 END $$;
 
@@ -1190,8 +1309,8 @@ BEGIN
     END IF;
     RETURN least(timeout, @extschema@._inbox_statement_timeout() / 2 + 1);
 END $$;
--- TRUNCATE and a rewriting ALTER TABLE are not MVCC-safe: to an older snapshot, the table looks empty. Housekeeping therefore waits for
--- old snapshots, and a reader that has one anyway gets an error.
+-- TRUNCATE and a rewriting ALTER TABLE are not MVCC-safe: to an older snapshot, the table looks empty. Housekeeping
+-- therefore waits for old snapshots, and a reader that has one anyway gets an error.
 
 -- Raises 40001 if one of the tables got a new file after the caller's snapshot. The caller has locked them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_snapshot(VARIADIC tables regclass[]) RETURNS void
@@ -1199,16 +1318,20 @@ LANGUAGE plpgsql STABLE AS $$
 DECLARE
     claims regclass;
 BEGIN
-    SELECT c.oid INTO claims FROM pg_class c WHERE c.oid = ANY (tables::oid[]) AND c.relfilenode <> pg_relation_filenode(c.oid);
+    SELECT c.oid INTO claims FROM pg_class c
+    WHERE c.oid = ANY (tables::oid[]) AND c.relfilenode <> pg_relation_filenode(c.oid);
     IF FOUND THEN
         RAISE serialization_failure USING
-            MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this transaction', claims),
+            MESSAGE = format(
+                'claim table %s was truncated or rewritten after the snapshot of this transaction', claims),
             HINT = 'Run the transaction again.';
     END IF;
 END $$;
 
--- Whether every snapshot that could be a dump's sees what a committed transaction wrote. pg_dump locks the table of an extension only
--- when it copies it, so until then its snapshot is all that shows it. This reads only columns that every role can see.
+-- Whether every snapshot that could be a dump's sees what a committed transaction wrote. pg_dump locks the table of an
+-- extension only when it copies it, so until then its snapshot is all that shows it. This reads only columns that every
+-- role can see.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_visible_to_all(writer xid, written_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -1216,28 +1339,32 @@ BEGIN
     RETURN NOT EXISTS (
         SELECT FROM pg_stat_activity a
         WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND age(a.backend_xmin) >= age(writer)
-          AND a.usesysid IS NOT NULL AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v)     -- neither autovacuum nor VACUUM
-          AND NOT EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = a.pid))     -- the gate takes care of consumers
+          -- Neither autovacuum nor VACUUM.
+          AND a.usesysid IS NOT NULL AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v)
+          -- The gate takes care of consumers.
+          AND NOT EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = a.pid))
     AND NOT EXISTS (
-        -- A standby without hot_standby_feedback does not report its snapshots. A dump there gets a minute to lock the tables.
+        -- A standby without hot_standby_feedback does not report its snapshots. A dump there gets a minute to lock the
+        -- tables.
         SELECT FROM pg_stat_replication r
         JOIN pg_stat_activity a ON a.pid = r.pid AND a.datid IS NULL
         LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid
-        WHERE coalesce(age(coalesce(s.xmin, r.backend_xmin)) >= age(writer), written_at > clock_timestamp() - interval '1 minute'));
+        WHERE coalesce(age(coalesce(s.xmin, r.backend_xmin)) >= age(writer),
+            written_at > clock_timestamp() - interval '1 minute'));
 END $$;
 -- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
 --
--- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is. Runs never
--- change. That has two consequences:
+-- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is.
+-- Runs never change. That has two consequences:
 --
---   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an older
---     generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
+--   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an
+--     older generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
 --   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
 --
 -- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
 
--- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any bytes in a
--- SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
+-- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any
+-- bytes in a SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_portable_bytes(value text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -1247,8 +1374,8 @@ EXCEPTION
         RETURN decode('ff', 'hex') || convert_to(value, getdatabaseencoding());
 END $$;
 
--- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because ids may be
--- personal data.
+-- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because
+-- ids may be personal data.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
 LANGUAGE sql STABLE
 RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
@@ -1258,13 +1385,14 @@ END) FOR 12);
 
 -- Returns the first 4 bytes of a hash, as a number below 2^32.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_prefix(hash bytea) RETURNS bigint
-LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(hash, 2) * 256 + get_byte(hash, 3);
+LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(
+    hash, 2) * 256 + get_byte(hash, 3);
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
 LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 4294967296;
 
--- Whether a hash is in its page. position() tries every byte, so it gets only the 40 hashes around its place. That is easy to
--- guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
+-- Whether a hash is in its page. position() tries every byte, so it gets only the 40 hashes around its place. That is
+-- easy to guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
@@ -1272,14 +1400,17 @@ DECLARE
     part  bytea := substring(hashes FROM 1 + 12 * (guess - 20) FOR 12 * 40);
 BEGIN
     RETURN position(hash IN CASE
-        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part ELSE hashes END) > 0;
+        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part
+            ELSE hashes END) > 0;
 END $$;
 
--- Returns the subscripts of the hashes that a run has. Each table has a statement of its own, so that its plan is cached.
+-- Returns the subscripts of the hashes that a run has. Each table has a statement of its own, so that its plan is
+-- cached.
 DO $$
 BEGIN
     EXECUTE format($create$
-        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[]) RETURNS integer[]
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[])
+        RETURNS integer[]
         LANGUAGE plpgsql STABLE AS $body$
         DECLARE
             answers boolean[];
@@ -1292,37 +1423,42 @@ BEGIN
         END $body$ $create$, (
         SELECT string_agg(format($case$
             WHEN %s THEN answers := ARRAY(
-                SELECT (SELECT @extschema@._inbox_page_has(p.hashes, hash, pages) FROM @extschema@.inbox_packed_%1$s p WHERE p.page = @extschema@._inbox_page(hash, pages))
+                SELECT (SELECT @extschema@._inbox_page_has(p.hashes, hash, pages) FROM @extschema@.inbox_packed_%1$s p
+                    WHERE p.page = @extschema@._inbox_page(hash, pages))
                 FROM (SELECT unnest(wanted)) AS w (hash));$case$, i), '')
         FROM generate_series(0, 19) AS i));
 END $$;
 
--- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has locked the
--- ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which takes longer than running it.
+-- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has
+-- locked the ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which
+-- takes longer than running it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     hashes bytea[];
 BEGIN
-    -- This spares most sessions the planning of the next statements. The index can answer "id >= 0". Otherwise, Postgres would
-    -- expect to read the whole table, and compile the statement.
+    -- This spares most sessions the planning of the next statements. The index can answer "id >= 0". Otherwise,
+    -- Postgres would expect to read the whole table, and compile the statement.
     IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
         SELECT array_agg(u.key), array_agg(@extschema@._inbox_hash(s.salt, type, u.key)) INTO keys, hashes
-        FROM unnest(keys) AS u (key) CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s;
+        FROM unnest(keys) AS u (key)
+        CROSS JOIN (SELECT o.salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS s;
         RETURN QUERY
             SELECT DISTINCT ON (1) keys[n], r.claimed_from, r.claimed_to
-            FROM @extschema@.inbox_claim_run r CROSS JOIN unnest(@extschema@._inbox_search_run(r.id, r.pages, hashes)) AS n
+            FROM @extschema@.inbox_claim_run r
+            CROSS JOIN unnest(@extschema@._inbox_search_run(r.id, r.pages, hashes)) AS n
             WHERE r.id >= 0 AND r.state = 'READY'
               -- NOT EXISTS would become a join that reads the whole table, which is usually empty when this is planned.
-              AND (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = hashes[n]) IS NOT TRUE;
+              AND (SELECT b.generation > r.generation FROM @extschema@.inbox_claim_returned b WHERE b.hash = hashes[n])
+                  IS NOT TRUE;
     END IF;
 END $$;
 
--- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that, because packed claims
--- have none. So the transaction holds an advisory lock, in shared mode: such transactions do not wait for each other. The first key of the
--- lock is 1768841080, "inbx" in ASCII. The second one is the first byte of the hash: a transaction can give back more claims than the server
--- can store locks.
+-- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that,
+-- because packed claims have none. So the transaction holds an advisory lock, in shared mode: such transactions do not
+-- wait for each other. The first key of the lock is 1768841080, "inbx" in ASCII. The second one is the first byte of
+-- the hash: a transaction can give back more claims than the server can store locks.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1333,7 +1469,8 @@ BEGIN
     IF NOT EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key])) THEN
         RETURN false;
     END IF;
-    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r
+        ORDER BY r.generation DESC LIMIT 1);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         -- This raises 40001 if the claim was given back after the snapshot of this transaction.
         INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
@@ -1354,8 +1491,8 @@ BEGIN
     RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
 END $$;
 
--- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change the same claim,
--- or to give it back, waits until this transaction ends.
+-- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change
+-- the same claim, or to give it back, waits until this transaction ends.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1378,7 +1515,8 @@ BEGIN
         RETURN false;
     END IF;
     UPDATE @extschema@.inbox_claim_kept c SET
-        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at, attempts = claim.attempts
+        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at,
+        attempts = claim.attempts
     WHERE c.consumer = type AND c.message_id = key;
     RETURN true;
 END $$;
@@ -1388,7 +1526,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text,
 LANGUAGE plpgsql AS $$
 DECLARE
     hash bytea := (
-        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1);
+        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC
+        LIMIT 1);
 BEGIN
     IF hash IS NULL THEN     -- a ring without its row has packed nothing
         RETURN;
@@ -1406,8 +1545,8 @@ END $$;
 --
 -- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
 
--- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or rewritten after this
--- transaction's snapshot.
+-- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or
+-- rewritten after this transaction's snapshot.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_enter_ring() RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1417,7 +1556,8 @@ BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
-        PERFORM @extschema@._inbox_check_snapshot('@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
+        PERFORM @extschema@._inbox_check_snapshot(
+            '@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
     END IF;
     SELECT max(r.generation) INTO newest FROM @extschema@.inbox_claim_ring r;
     IF newest IS NOT NULL THEN
@@ -1431,7 +1571,8 @@ BEGIN
     RETURN 0;
 END $$;
 
--- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is none.
+-- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is
+-- none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_plain_claim(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -1462,9 +1603,12 @@ BEGIN
 
     -- The unique key of the current table finds its duplicates. It also waits for uncommitted ones.
     SELECT r.generation % 3, coalesce(
-        (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE r.generation % 3 <> 0 AND c.consumer = type AND c.message_id = key),
-        (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE r.generation % 3 <> 1 AND c.consumer = type AND c.message_id = key),
-        (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE r.generation % 3 <> 2 AND c.consumer = type AND c.message_id = key)),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_0 c
+            WHERE r.generation % 3 <> 0 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_1 c
+            WHERE r.generation % 3 <> 1 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_2 c
+            WHERE r.generation % 3 <> 2 AND c.consumer = type AND c.message_id = key)),
         r.runs IS NOT NULL
     INTO current_table, sealed_xmax, has_runs
     FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
@@ -1478,34 +1622,40 @@ BEGIN
         RETURN false;
     ELSIF current_table = 0 THEN
         INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key) ON CONFLICT DO NOTHING;
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key)
+            ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
         INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key) ON CONFLICT DO NOTHING;
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key)
+            ON CONFLICT DO NOTHING;
     ELSE
         INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key) ON CONFLICT DO NOTHING;
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key)
+            ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
 END $$;
 
--- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another transaction is giving
--- one of them back.
--- With a custom plan, Citus fails on xmax in the subquery that is left out.
+-- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another
+-- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
 LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     claim  record;
-    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p WHERE @extschema@._inbox_is_packed(type, p.key));
+    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p
+        WHERE @extschema@._inbox_is_packed(type, p.key));
 BEGIN
     -- With "= ANY (keys)", a plan that was made for an empty table could read all claims of the consumer.
     FOR claim IN
         SELECT s.key, s.xmax
         FROM (
             SELECT k.key, coalesce(
-                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
-                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
-                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
+                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c
+                    WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c
+                    WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c
+                    WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
             FROM unnest(keys) AS k (key)
             OFFSET 0) AS s     -- so that Postgres looks each message up once
         WHERE s.xmax IS NOT NULL
@@ -1517,7 +1667,8 @@ BEGIN
     RETURN sealed;
 END $$;
 
--- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims were inserted.
+-- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims
+-- were inserted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1536,27 +1687,31 @@ BEGIN
     IF current_table = 0 THEN
         WITH new AS (
             INSERT INTO @extschema@.inbox_claim_0 AS c (consumer, message_id)
-            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
         SELECT array_agg(n.message_id) INTO inserted FROM new n;
     ELSIF current_table = 1 THEN
         WITH new AS (
             INSERT INTO @extschema@.inbox_claim_1 AS c (consumer, message_id)
-            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
         SELECT array_agg(n.message_id) INTO inserted FROM new n;
     ELSE
         WITH new AS (
             INSERT INTO @extschema@.inbox_claim_2 AS c (consumer, message_id)
-            SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
             ON CONFLICT DO NOTHING RETURNING c.message_id)
         SELECT array_agg(n.message_id) INTO inserted FROM new n;
     END IF;
     RETURN coalesce(inserted, '{}');
 END $$;
 
--- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That spares a second
--- search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of them since.
+-- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
+-- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
+-- them since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -1573,7 +1728,8 @@ BEGIN
     END CASE;
 END $$;
 
--- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the tables without it.
+-- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the
+-- tables without it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1586,13 +1742,15 @@ BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_enter_ring();
-        PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back after the snapshot
+        -- Raises 40001 if the claim was given back after the snapshot.
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key);
     END IF;
     -- Citus cannot combine a table with a function that reads others.
     SELECT EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key),
         EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0)
     INTO has_row, has_runs;
-    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL AND @extschema@._inbox_is_packed(type, key);
+    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL
+        AND @extschema@._inbox_is_packed(type, key);
 END $$;
 
 -- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
@@ -1645,12 +1803,14 @@ BEGIN
     RETURNING c.attempts INTO failures;
     IF NOT FOUND THEN
         DELETE FROM @extschema@.inbox_claim_1 c
-        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key
+          AND (even_processed OR c.processed_at IS NULL)
         RETURNING c.attempts INTO failures;
     END IF;
     IF NOT FOUND THEN
         DELETE FROM @extschema@.inbox_claim_2 c
-        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key
+          AND (even_processed OR c.processed_at IS NULL)
         RETURNING c.attempts INTO failures;
     END IF;
     is_deleted := FOUND;
@@ -1660,7 +1820,8 @@ BEGIN
         RETURNING c.attempts INTO failures;
         is_deleted := FOUND;
         IF is_deleted THEN
-            EXECUTE format('DELETE FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
+            EXECUTE format('DELETE FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2',
+                oldest_table)
             USING type, key;
             PERFORM @extschema@._inbox_return_packed(type, key, generation);
         END IF;
@@ -1676,7 +1837,8 @@ SELECT *, 2 FROM @extschema@.inbox_claim_2
 UNION ALL
 SELECT *, 3 FROM @extschema@.inbox_claim_kept;
 COMMENT ON VIEW @extschema@._inbox_plain_claim IS
-    'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in place 3';
+    'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in '
+    'place 3';
 
 -- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
@@ -1693,8 +1855,10 @@ BEGIN
     RETURN ring;
 END $$;
 -- The tables of runs: allocates, writes and verifies them.
+-- Access: operator.
 
 -- Returns what inbox_claim_ring stores about the runs.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 BEGIN
@@ -1708,11 +1872,13 @@ END $$;
 -- Returns the tables that no run uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
 LANGUAGE sql AS $$
-    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
+    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i
+        WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
 
--- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate, and a parallel
--- pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a transaction releases its locks one
--- by one, so the consumer that has just left the gate gets 20 ms to let go of this table, too.
+-- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate,
+-- and a parallel pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a
+-- transaction releases its locks one by one, so the consumer that has just left the gate gets 20 ms to let go of this
+-- table, too.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -1737,7 +1903,8 @@ BEGIN
     EXECUTE format('TRUNCATE %s', claims);
 END $$;
 
--- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run that is gone.
+-- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run
+-- that is gone.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1750,8 +1917,9 @@ BEGIN
     RETURN run;
 END $$;
 
--- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page should have 500 hashes:
--- then it always fits into a block and leaves no room for another one, and the compiled code finds it without the index.
+-- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page
+-- should have 500 hashes: then it always fits into a block and leaves no room for another one, and the compiled code
+-- finds it without the index.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1768,26 +1936,30 @@ BEGIN
 END $$;
 
 -- Whether all claims that were made until this time have expired.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
 END $$;
 
--- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete. Nobody needs
--- those of an expired run, and a dump may lack them.
+-- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete.
+-- Nobody needs those of an expired run, and a dump may lack them.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lacks_claims(run @extschema@.inbox_claim_run) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     stored bigint;
 BEGIN
-    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id) INTO stored;
+    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id)
+        INTO stored;
     RETURN stored < run.claims AND NOT @extschema@._inbox_has_expired(run.claimed_to);
 END $$;
 
--- The same question for a step of housekeeping, which must not read gigabytes. For a run of more than 16 MB, it is enough that the
--- pages exist that the step needs: by default the last one written, which a restore loads last.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
+-- The same question for a step of housekeeping, which must not read gigabytes. For a run of more than 16 MB, it is
+-- enough that the pages exist that the step needs: by default the last one written, which a restore loads last.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(
+    run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1795,18 +1967,20 @@ DECLARE
 BEGIN
     IF run.pages > 2000 THEN
         last := least(last, coalesce(run.merged * run.pages / run.slices, run.pages) - 1);
-        EXECUTE format('SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
+        EXECUTE format(
+            'SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
         INTO has_pages USING coalesce(first, last), last;
     END IF;
     RETURN has_pages OR NOT @extschema@._inbox_lacks_claims(run);
 END $$;
 -- Merges runs, some pages at a time, because a claim must read one page of each run.
+-- Access: operator.
 
 -- Returns neighbouring runs to merge, or NULL.
 --
--- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten runs, and each is
--- written six times. A run expires with its newest claim, so it should cover a quarter of a retention at most, or one table of the
--- ring. If packing has run out of tables, any two will do.
+-- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten
+-- runs, and each is written six times. A run expires with its newest claim, so it should cover a quarter of a retention
+-- at most, or one table of the ring. If packing has run out of tables, any two will do.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1818,13 +1992,15 @@ BEGIN
             SELECT r.*, row_number() OVER (ORDER BY r.generation, r.claims DESC, r.id) AS place
             FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND r.id <> ALL (damaged)),
         neighbours AS (
-            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims, count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
+            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims,
+                count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
                 min(r.generation) = max(r.generation) OR max(r.claimed_to) - min(r.claimed_from) <= quarter AS is_short
             FROM ready a JOIN ready z ON z.place > a.place JOIN ready r ON r.place BETWEEN a.place AND z.place
             GROUP BY a.place, z.place)
         SELECT n.ids FROM neighbours n
         WHERE n.is_short AND n.is_balanced OR is_urgent
-        ORDER BY n.is_short DESC, CASE WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
+        ORDER BY n.is_short DESC, CASE
+            WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
         LIMIT 1);
 END $$;
 
@@ -1837,11 +2013,14 @@ DECLARE
 BEGIN
     IF chosen IS NOT NULL THEN     -- only now is it worth counting
         chosen := @extschema@._inbox_merge_candidates(ARRAY(
-            SELECT r.id FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
+            SELECT r.id FROM @extschema@.inbox_claim_run r
+            WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
     END IF;
     IF chosen IS NOT NULL AND @extschema@._inbox_free_runs() <> '{}' THEN
-        INSERT INTO @extschema@.inbox_claim_run AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
-        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to), 0,
+        INSERT INTO @extschema@.inbox_claim_run
+            AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged)
+        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to),
+            0,
             sum(s.claims)::bigint / 500 + 1, chosen, 1, 0
         FROM @extschema@.inbox_claim_run s WHERE s.id = ANY (chosen)
         RETURNING r.* INTO merging;
@@ -1850,7 +2029,9 @@ BEGIN
 END $$;
 
 -- Returns the hashes that belong into some pages of the new run, or NULL if a source lacks claims.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(merging @extschema@.inbox_claim_run, first bigint, last bigint) RETURNS bytea[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(
+    merging @extschema@.inbox_claim_run, first bigint, last bigint)
+RETURNS bytea[]
 LANGUAGE plpgsql AS $$
 DECLARE
     source       @extschema@.inbox_claim_run;
@@ -1868,10 +2049,13 @@ BEGIN
         EXECUTE format($query$
             SELECT array_agg(h.hash)
             FROM @extschema@.inbox_packed_%s p
-            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash
+                FROM generate_series(1, length(p.hashes), 12) AS i) AS h
             WHERE p.page BETWEEN $1 AND $2 AND @extschema@._inbox_page(h.hash, $3) BETWEEN $4 AND $5
-              AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
-            $query$, source.id) INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
+              AND NOT EXISTS (
+                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
+            $query$, source.id)
+                INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
         hashes := hashes || part;
     END LOOP;
     RETURN hashes;
@@ -1903,7 +2087,8 @@ BEGIN
     END IF;
     written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
     -- With one slice for each page, the next step can have another size.
-    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1 WHERE r.id = merging.id;
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1
+    WHERE r.id = merging.id;
     IF last + 1 = merging.pages THEN
         UPDATE @extschema@.inbox_claim_run r SET
             state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
@@ -1911,10 +2096,12 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
--- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so it does not
--- matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so
+-- it does not matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- Access: operator.
 
 -- Whether new claims fill the current table. Then older ones are packed.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -1922,7 +2109,9 @@ DECLARE
 BEGIN
     IF ring.generation = 1 THEN
         -- A claim from before the first rotation is not new: a dump is being restored.
-        IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id LIMIT 1) < ring.sealed_at THEN
+        IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id
+            LIMIT 1) < ring.sealed_at
+        THEN
             RETURN false;
         END IF;
     END IF;
@@ -1935,29 +2124,33 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_due(ring @extschema@.in
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ring.packed_at IS NULL AND @extschema@._inbox_is_full(ring)
-        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump whose row of
-        -- the ring will bring another salt.
+        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump
+        -- whose row of the ring will bring another salt.
         AND ring.generation >= 2 AND ring.oldest_sealed_at > '-infinity'
         AND cardinality(@extschema@._inbox_free_runs()) > 1     -- one must be left for merging
         AND NOT EXISTS (     -- a subscriber of an older publication would lose the claims
             SELECT FROM pg_publication_rel p
             WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
-                SELECT FROM pg_publication_rel o WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass));
+                SELECT FROM pg_publication_rel o
+                WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass));
 END $$;
 
 -- Counts the rows of the oldest table, up to a limit.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_oldest(ring @extschema@.inbox_claim_ring, at_most bigint) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_oldest(ring @extschema@.inbox_claim_ring, at_most bigint)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     claims bigint;
 BEGIN
-    EXECUTE format('SELECT count(*) FROM (SELECT FROM @extschema@.inbox_claim_%s LIMIT %L) AS c', (ring.generation + 1) % 3, at_most)
+    EXECUTE format('SELECT count(*) FROM (SELECT FROM @extschema@.inbox_claim_%s LIMIT %L) AS c',
+        (ring.generation + 1) % 3, at_most)
     INTO claims;
     RETURN claims;
 END $$;
 
 -- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     run         integer;
@@ -1981,16 +2174,21 @@ BEGIN
     EXECUTE format(
         'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
          SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
-         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE ON CONFLICT DO NOTHING', claims);
-    EXECUTE format('SELECT min(c.claimed_at), max(c.claimed_at), array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
+         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE
+             ON CONFLICT DO NOTHING', claims);
+    EXECUTE format(
+        'SELECT min(c.claimed_at), max(c.claimed_at), '
+        'array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
     INTO packed_from, packed_to, hashes USING ring.salt;
     IF hashes IS NOT NULL THEN
         run := @extschema@._inbox_allocate_run();
         pages := cardinality(hashes) / 500 + 1;
         INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages)
-        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to, @extschema@._inbox_write_pages(run, pages, hashes), pages);
+        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to,
+            @extschema@._inbox_write_pages(run, pages, hashes), pages);
     END IF;
-    IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN     -- the first step, or the table is not restored yet
+    -- The first step, or the table is not restored yet.
+    IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN
         ring.packed_claims := 0;
     END IF;
     UPDATE @extschema@.inbox_claim_ring r SET
@@ -2003,8 +2201,8 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If it has gained
--- some, a dump was restored into it, and packing starts again.
+-- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If
+-- it has gained some, a dump was restored into it, and packing starts again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -2048,10 +2246,12 @@ EXCEPTION
         RETURN false;
 END $$;
 -- Rotates the ring, and empties the tables of expired claims.
+-- Access: operator.
 
 -- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
--- current table must have been in use for half of one, so that rotations come at regular intervals. If the current table is full, it
--- is enough that the claims of the other one are packed.
+-- current table must have been in use for half of one, so that rotations come at regular intervals. If the current
+-- table is full, it is enough that the claims of the other one are packed.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
@@ -2066,15 +2266,16 @@ BEGIN
         END);
 END $$;
 
--- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its claim. Otherwise
--- it would belong to the next claim of the message.
+-- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its
+-- claim. Otherwise it would belong to the next claim of the message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_kept_claims(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= claimed_to);
 END $$;
 
--- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds them in runs.
+-- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds
+-- them in runs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_may_rotate(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -2087,20 +2288,23 @@ BEGIN
     ELSIF ring.packed_at IS NULL THEN
         RETURN false;
     END IF;
-    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a restore.
+    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a
+    -- restore.
     RETURN @extschema@._inbox_is_visible_to_all(
             (SELECT r.xmin FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation), ring.packed_at)
         AND @extschema@._inbox_packing_is_complete(ring);
 END $$;
 
 -- Returns the runs that nobody needs: expired ones, and those whose claims every snapshot finds in a merged run.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_run[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring)
+RETURNS @extschema@.inbox_claim_run[]
 LANGUAGE plpgsql AS $$
 BEGIN
     -- If the lists differ, only one of the two tables has been restored so far.
     IF ring.runs IS DISTINCT FROM @extschema@._inbox_ready_runs() THEN
         RETURN '{}';
-    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN     -- Citus has none, and cannot run the next statement
+    -- Citus has none, and cannot run the next statement.
+    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
         RETURN '{}';
     END IF;
     RETURN ARRAY(
@@ -2108,7 +2312,8 @@ BEGIN
         WHERE CASE
             WHEN EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources))
                 THEN false     -- a new run could take its table
-            WHEN @extschema@._inbox_has_expired(r.claimed_to) THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
+            WHEN @extschema@._inbox_has_expired(r.claimed_to)
+                THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
             ELSE r.state = 'REPLACED' AND @extschema@._inbox_is_visible_to_all(r.xmin, r.changed_at) AND NOT EXISTS (
                 SELECT FROM @extschema@.inbox_claim_run m
                 WHERE m.state = 'READY' AND m.claimed_from <= r.claimed_from AND m.claimed_to >= r.claimed_to
@@ -2117,7 +2322,8 @@ BEGIN
 END $$;
 
 -- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring) RETURNS @extschema@.inbox_claim_ring
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring)
+RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();     -- all claims were committed before this
@@ -2133,7 +2339,8 @@ BEGIN
         PERFORM @extschema@._inbox_empty_table(oldest);
         DELETE FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-            SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
+            SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
         ring.generation := ring.generation + 1;
         ring.oldest_sealed_at := ring.sealed_at;
         ring.sealed_at := now;
@@ -2144,7 +2351,8 @@ BEGIN
     RETURN ring;
 END $$;
 
--- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether it has rotated.
+-- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether
+-- it has rotated.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
     seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -2158,7 +2366,8 @@ BEGIN
     FOREACH run IN ARRAY old_runs LOOP
         DELETE FROM @extschema@.inbox_claim_run r
         WHERE r = run AND (r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to))
-          AND NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
         IF FOUND THEN
             PERFORM @extschema@._inbox_empty_table(('@extschema@.inbox_packed_' || run.id)::regclass);
             ring.runs := @extschema@._inbox_ready_runs();
@@ -2174,8 +2383,9 @@ BEGIN
     RETURN ring.generation > seen.generation;
 END $$;
 
--- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If it has locked the
--- ring, new claims wait until this transaction ends. The arguments are the columns of inbox_housekeeping_status.
+-- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If
+-- it has locked the ring, new claims wait until this transaction ends. The arguments are the columns of
+-- inbox_housekeeping_status.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
     INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
@@ -2190,10 +2400,11 @@ BEGIN
     rotated := false;
     has_locked := false;
     IF NOT rotates AND cardinality(old_runs) = 0
-        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL     -- a new salt would hide the packed claims
-        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the longest timeout is
-        -- stuck, and waiting for it again would only stall the others.
-        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
+        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL  -- a new salt would hide the packed claims
+        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the
+        -- longest timeout is stuck, and waiting for it again would only stall the others.
+        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h
+            WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
     THEN
         RETURN;
     END IF;
@@ -2224,11 +2435,12 @@ LANGUAGE plpgsql AS $$
 DECLARE
     ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
     claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
-    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();     -- false during a restore
+    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();  -- false during a restore
     removed        bigint;
 BEGIN
     DELETE FROM @extschema@.inbox_claim_returned b
-    WHERE has_all_runs AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    WHERE has_all_runs
+      AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
     WITH expired AS (
         DELETE FROM @extschema@.inbox_claim_kept c
         WHERE c.ctid = ANY (ARRAY(
@@ -2237,7 +2449,8 @@ BEGIN
         RETURNING c.consumer, c.message_id),
     skipped AS (
         DELETE FROM @extschema@.sequenced_message m USING expired e
-        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED')
+        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL
+          AND m.state = 'SKIPPED')
     SELECT count(*) INTO removed FROM expired;
     RETURN removed;
 END $$;
@@ -2246,7 +2459,8 @@ END $$;
 -- Returns the tables of the ring and its runs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_tables() RETURNS SETOF regclass
 LANGUAGE sql STABLE AS $$
-    SELECT ('@extschema@.inbox_claim_' || name)::regclass FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
+    SELECT ('@extschema@.inbox_claim_' || name)::regclass
+    FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
     UNION ALL SELECT ('@extschema@.inbox_packed_' || i)::regclass FROM generate_series(0, 19) AS i $$;
 
 -- Housekeeping would pack only the claims that it sees, but TRUNCATE ignores row-level security.
@@ -2272,9 +2486,10 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then joined as a
--- whole. Of a large one, each row reads its page.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring) RETURNS TABLE (consumer text, message_id text)
+-- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then
+-- joined as a whole. Of a large one, each row reads its page.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring)
+RETURNS TABLE (consumer text, message_id text)
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     row_count bigint := (SELECT count(*) FROM @extschema@._inbox_plain_claim c WHERE c.place < 3);
@@ -2295,12 +2510,14 @@ BEGIN
             UNION ALL
             SELECT h.*, r.generation FROM hashed h CROSS JOIN run r
             WHERE NOT r.is_small AND @extschema@._inbox_search_run(r.id, r.pages, ARRAY[h.hash]) <> '{}') AS f
-        WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
+        WHERE NOT EXISTS (
+            SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
 END $$;
 
--- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one snapshot, which
--- keeps housekeeping from emptying what it needs. It blocks no claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems() RETURNS TABLE (problem text, consumer text, message_id text)
+-- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one
+-- snapshot, which keeps housekeeping from emptying what it needs. It blocks no claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems()
+RETURNS TABLE (problem text, consumer text, message_id text)
 LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
@@ -2318,21 +2535,26 @@ BEGIN
         RETURN QUERY
             SELECT 'packed claims are missing', 'inbox_packed_' || r.id, NULL FROM @extschema@.inbox_claim_run r
             WHERE r.state <> 'REPLACED' AND @extschema@._inbox_lacks_claims(r);
-        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id FROM @extschema@._inbox_rows_in_runs(ring) AS p;
+        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id
+            FROM @extschema@._inbox_rows_in_runs(ring) AS p;
     END IF;
 END $$;
 -- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
 --
 --     claim of                in the ring             in sequential_inbox_idempotence
---     ---------------------   ---------------------   ------------------------------------------------------------------
+--     ---------------------   ---------------------
+-- ------------------------------------------------------------------
 --     a plain consumer        under its name          no
 --     a sequence that ends    no                      yes, and it is deleted with its instance
---     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive claim_retention
+--     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive
+-- claim_retention
 --
--- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A declaration
--- can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which then only has old claims.
+-- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A
+-- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
+-- then only has old claims.
 --
--- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its name.
+-- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
+-- name.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
@@ -2356,7 +2578,8 @@ BEGIN
     PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
     IF @extschema@._inbox_is_stream_name(consumer) THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            'consumer must not begin with the control character U+0001', 'Such names are reserved for the claims of streams.',
+            'consumer must not begin with the control character U+0001',
+            'Such names are reserved for the claims of streams.',
             'Choose another name.');
     END IF;
 END $$;
@@ -2369,14 +2592,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.seq
 LANGUAGE sql IMMUTABLE AS $$
 SELECT CASE
     WHEN (declared).name IS NULL THEN type
-    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream) THEN @extschema@._inbox_stream_name(type)
+    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream)
+        THEN @extschema@._inbox_stream_name(type)
 END $$;
 
 -- A position stream remembers ids for the longer of its retention and claim_retention.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    RETURN declared.ordering = 'position' AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
+    RETURN declared.ordering = 'position'
+        AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
 END $$;
 
 -- Returns the instance that has claimed a message. The ring does not know it.
@@ -2384,11 +2609,13 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claiming_instance(type text, key t
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN (
-        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key);
+        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id = key);
 END $$;
 
 -- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
@@ -2396,7 +2623,8 @@ BEGIN
     IF declared.name IS NOT NULL THEN
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
         IF FOUND AND current_setting('transaction_isolation') <> 'read committed' THEN
-            PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+            PERFORM FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         END IF;
     END IF;
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
@@ -2409,22 +2637,28 @@ DECLARE
     name text;
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        IF @extschema@._inbox_is_stream_name(name) AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL THEN
+        IF @extschema@._inbox_is_stream_name(name)
+            AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
+        THEN
             RETURN true;
-        ELSIF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stream_name(name) THEN
+        ELSIF current_setting('transaction_isolation') = 'read committed'
+            AND NOT @extschema@._inbox_is_stream_name(name)
+        THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
             RETURN true;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
             RETURN true;
         END IF;
-        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer one. Deleted, the
-        -- row still makes later deliveries wait. They then find the caller's claim, so only one side needs to take both names.
+        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
+        -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
+        -- needs to take both names.
         PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
     END LOOP;
     RETURN false;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2433,7 +2667,8 @@ DECLARE
 BEGIN
     IF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
         -- This raises 40001 if the claim was given back after the snapshot.
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key
+        FOR KEY SHARE;
         IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
             RETURN false;
         ELSIF purpose <> 'claimed' AND NOT @extschema@._inbox_outlives_ring(declared) THEN
@@ -2442,23 +2677,29 @@ BEGIN
     ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN
         RETURN false;
     END IF;
-    INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
-    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key, instance, processed)
+    INSERT INTO @extschema@.sequential_inbox_idempotence (
+        message_type, idempotence_id, sequence_instance_id, processed_at)
+    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key,
+        instance, processed)
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is 'processed', 'stored'
--- (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it back).
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
+-- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
+-- back).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
 LANGUAGE sql AS $$
 SELECT CASE
-    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key) ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
+    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key)
+        ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
--- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as "failures". The ring
--- does not know either for a stream: there, the claim is only deleted if the caller knows that the message "is_unfinished".
+-- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
+-- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
+-- message "is_unfinished".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -2469,7 +2710,8 @@ DECLARE
 BEGIN
     IF declared.name IS NOT NULL THEN
         DELETE FROM @extschema@.sequential_inbox_idempotence c
-        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance AND c.processed_at IS NULL
+        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance
+          AND c.processed_at IS NULL
         RETURNING c.attempts INTO failures;
     END IF;
     is_deleted := FOUND;
@@ -2481,7 +2723,8 @@ BEGIN
 END $$;
 
 -- Deletes a claim even if its message is processed. Returns whether the ring had it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
@@ -2505,15 +2748,16 @@ BEGIN
     claimed := ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
-          AND (SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c
+              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
     IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
     RETURN claimed;
 END $$;
 
--- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current table keeps it for a
--- whole retention from now on.
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
+-- table keeps it for a whole retention from now on.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2523,22 +2767,24 @@ BEGIN
     FOREACH key IN ARRAY ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE (
-            SELECT true FROM @extschema@._inbox_plain_claim c WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+            SELECT true FROM @extschema@._inbox_plain_claim c
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
     LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
     END LOOP;
 END $$;
 
--- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow and leaves a row in
--- inbox_claim_returned, and a busy inbox packs within minutes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz) RETURNS void
+-- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow
+-- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed text[];
 BEGIN
-    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the current table. An
-    -- older snapshot could miss that rotation.
+    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
+    -- current table. An older snapshot could miss that rotation.
     IF current_setting('transaction_isolation') = 'read committed'
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
@@ -2553,8 +2799,10 @@ BEGIN
     END IF;
 END $$;
 
--- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is never packed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
+-- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
+-- never packed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
+    declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2562,26 +2810,31 @@ DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
     IF declared.name IS NOT NULL THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
     IF FOUND OR ring_name IS NULL THEN
         RETURN;
     ELSIF with_time THEN
-        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]), @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
     ELSE
         PERFORM @extschema@._inbox_renew_old_claims(ring_name, ARRAY[key], stored_since);
     END IF;
 END $$;
 
 -- Keeps the number of failures in a claim, for the next failure.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT is_plain THEN
-        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures WHERE c.message_type = type AND c.idempotence_id = key;
+        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures
+        WHERE c.message_type = type AND c.idempotence_id = key;
     END IF;
     IF NOT FOUND THEN
-        PERFORM @extschema@._inbox_update_plain_claim(CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
+        PERFORM @extschema@._inbox_update_plain_claim(
+            CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
     END IF;
 END $$;
 
@@ -2599,8 +2852,8 @@ BEGIN
 END $$;
 
 -- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
--- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that only looks
--- like a new one.
+-- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that
+-- only looks like a new one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2614,7 +2867,9 @@ EXCEPTION
 END $$;
 
 -- Whether this transaction has written the claim of a message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
@@ -2638,27 +2893,32 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name) OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
+        OR or_packed AND EXISTS (SELECT FROM @extschema@.inbox_claim_run);
 END $$;
 
 -- Returns the packed claims of a message that have no row, and between which times they were made.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text) RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text)
+RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     name text;
 BEGIN
     FOREACH name IN ARRAY @extschema@._inbox_names_of(type) LOOP
         kind := CASE name WHEN type THEN 'consumer' ELSE 'sequence' END;
-        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
+        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to
+            FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
             CONTINUE WHEN kind = 'sequence' AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL;
-            CONTINUE WHEN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
+            CONTINUE WHEN EXISTS (
+                SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
             RETURN NEXT;
         END LOOP;
     END LOOP;
 END $$;
 
--- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its instance
--- would be a duplicate, although nobody has handled it.
+-- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its
+-- instance would be a duplicate, although nobody has handled it.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -2667,7 +2927,8 @@ BEGIN
     FOR unfinished IN
         SELECT @extschema@._inbox_stream_name(m.message_type) AS ring_name, m.idempotence_id AS key
         FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_type s ON s.name = OLD.name AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name
+            AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
         WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
     LOOP
         PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);
@@ -2680,33 +2941,40 @@ BEGIN
         CREATE OR REPLACE TRIGGER sequence_instance_give_back BEFORE DELETE ON @extschema@.sequence_instance
             FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_give_back_claims();
     ELSIF EXISTS (
-        SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
+        SELECT FROM pg_trigger t
+        WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
     THEN
         DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;
 END $$;
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
--- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new ones.
+-- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
+-- ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_insert_plain_claims(consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+    RETURN @extschema@._inbox_insert_plain_claims(
+        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
 END $$;
 
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[]) RETURNS text[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[])
+RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type ORDER BY c.idempotence_id LIMIT 1) AND (
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = k.id));
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
+            ORDER BY c.idempotence_id LIMIT 1) AND (
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = k.id));
 END $$;
 
--- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR over a query: its
--- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
+-- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR
+-- over a query: its cursor would get flat copies of the arrays, in which each subscript walks through all elements
+-- before it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -2716,12 +2984,16 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It keeps the gate of
--- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(declared @extschema@.sequence_type, types text[], keys text[], ns integer[]) RETURNS boolean[]
+-- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It
+-- keeps the gate of the ring, so a claim that it does not find can only appear under the unique key that
+-- _inbox_insert_claims() uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
+    declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
+RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed boolean[] := array_fill(CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    claimed boolean[] := array_fill(
+        CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
     type    text;
     ids     text[];
     known   text[];
@@ -2747,7 +3019,8 @@ BEGIN
 END $$;
 
 -- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[]) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[])
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -2757,8 +3030,10 @@ BEGIN
         ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
         PERFORM FROM unnest(ids) AS k (id)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
-            (SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
-            (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
+            (SELECT true FROM @extschema@.sequential_inbox_idempotence c
+                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+            (SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
         IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
             RETURN true;
         END IF;
@@ -2766,14 +3041,16 @@ BEGIN
     RETURN false;
 END $$;
 
--- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those whose state is
--- PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
+-- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
+-- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
+    declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    in_ring boolean := declared.name IS NULL OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    in_ring boolean := declared.name IS NULL
+        OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
     type    text;
     ids     text[];
 BEGIN
@@ -2782,7 +3059,8 @@ BEGIN
         PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
     END LOOP;
     IF NOT in_ring OR @extschema@._inbox_outlives_ring(declared) THEN
-        INSERT INTO @extschema@.sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at)
+        INSERT INTO @extschema@.sequential_inbox_idempotence (
+            message_type, idempotence_id, sequence_instance_id, processed_at)
         SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
         FROM unnest(ns, states) AS p (n, state)
         WHERE @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence')
@@ -2791,7 +3069,9 @@ BEGIN
 END $$;
 
 -- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(
+    declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
@@ -2799,12 +3079,14 @@ DECLARE
 BEGIN
     -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
     FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
-        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now WHERE c.message_type = type AND c.idempotence_id = key;
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
     END LOOP;
     PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
     type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
 LANGUAGE plpgsql AS $$
@@ -2812,7 +3094,8 @@ DECLARE
     old text[];
 BEGIN
     SELECT CASE WHEN count(*) = batch_size THEN max(c.idempotence_id) END,
-        array_agg(c.idempotence_id) FILTER (WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
+        array_agg(c.idempotence_id)
+            FILTER (WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
             SELECT FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL))
     INTO last, old
@@ -2823,14 +3106,17 @@ BEGIN
         LIMIT batch_size) AS c;
     -- The range limits the index scan if the plan uses "= ANY" only as a filter.
     DELETE FROM @extschema@.sequential_inbox_idempotence c
-    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)] AND c.idempotence_id = ANY (old)
+    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)]
+      AND c.idempotence_id = ANY (old)
       AND coalesce(c.processed_at, c.created_at) < claimed_before;
     GET DIAGNOSTICS removed = ROW_COUNT;
 END $$;
 
--- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim in this table.
--- Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of a round through all ids.
--- Returns whether a tenth of those had expired: then another call pays off, and so expired rows never take more than about that share.
+-- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim
+-- in this table. Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of
+-- a round through all ids. Returns whether a tenth of those had expired: then another call pays off, and so expired
+-- rows never take more than about that share.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2847,13 +3133,15 @@ BEGIN
         LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
         LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
         WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
-          AND (t.message_type IS NOT NULL OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
+          AND (t.message_type IS NOT NULL
+              OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
         ORDER BY 1
     LOOP
         part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         CONTINUE WHEN part.last IS NULL;
-        part := @extschema@._inbox_expire_claim_range(stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
+        part := @extschema@._inbox_expire_claim_range(
+            stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
         ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;
@@ -2864,33 +3152,41 @@ END $$;
 
 -- The claims that know their instance.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at FROM @extschema@.sequential_inbox_idempotence c;
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c;
 COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
 
--- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from the message.
+-- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
+-- the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
 SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
     coalesce(c.processed_at, CASE WHEN m.id IS NULL THEN c.claimed_at END) AS processed_at
 FROM @extschema@._inbox_plain_claim c
-LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2) AND c.consumer = chr(1) || m.message_type
+LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
+    AND c.consumer = chr(1) || m.message_type
     AND m.idempotence_id = c.message_id AND num_nonnulls(m.sequence_instance_id) = 1
 WHERE c.consumer ^@ chr(1)
-  AND (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (c.place = 3
+      OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id)
+          IS NULL)
   AND (SELECT true FROM @extschema@.sequential_inbox_idempotence o
        WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL;
 COMMENT ON VIEW @extschema@._inbox_stream_claim IS 'internal';
 
--- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These views
--- call no function, so that SELECT on inbox_claims is enough to read it.
+-- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These
+-- views call no function, so that SELECT on inbox_claims is enough to read it.
 CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
-SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2, c.created_at AS claimed_at,
+SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2,
+    c.created_at AS claimed_at,
     NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
 SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
 FROM @extschema@._inbox_plain_claim c
 WHERE NOT c.consumer ^@ chr(1)
-  AND (c.place = 3 OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id) IS NULL)
+  AND (c.place = 3
+      OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id)
+          IS NULL)
 UNION ALL
 SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
 COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
@@ -2907,7 +3203,8 @@ FROM (
     UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
 JOIN @extschema@._inbox_stream_claim c ON c.name = chr(1) || t.message_type;
 COMMENT ON VIEW @extschema@.inbox_claims IS
-    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has their number';
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has '
+    'their number';
 COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
 COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
 COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
@@ -2915,14 +3212,16 @@ COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was c
 COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
 COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
 COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with inbox_claim()';
+    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with '
+    'inbox_claim()';
 
 -- A loose index scan: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
 WITH RECURSIVE consumer (name) AS (
     SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
     UNION ALL
-    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c WHERE c.name IS NOT NULL)
+    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c
+    WHERE c.name IS NOT NULL)
 SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
 COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
 COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
@@ -2936,8 +3235,8 @@ BEGIN
         HINT = 'Declare its sequence with inbox_declare_sequence().';
 END $$;
 
--- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On Citus,
--- LOCK TABLE would involve all nodes.
+-- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On
+-- Citus, LOCK TABLE would involve all nodes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -2962,7 +3261,8 @@ END $$;
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
-SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) AND jsonb_array_length((declared).messages) <= 1
+SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
+    AND jsonb_array_length((declared).messages) <= 1
     AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 
 -- Returns the sequence of a message type, or NULL if the type is not declared.
@@ -2980,8 +3280,8 @@ BEGIN
     RETURN sequence;
 END $$;
 
--- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it. Returns whether
--- the type is declared.
+-- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it.
+-- Returns whether the type is declared.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_type(sequence text, type text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2989,7 +3289,8 @@ DECLARE
 BEGIN
     IF owner <> sequence THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(sequence)),
+            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type),
+                @extschema@._inbox_shorten(sequence)),
             format('It belongs to sequence "%s".', @extschema@._inbox_shorten(owner)),
             'Pass the sequence of this type, or give each sequence its own type names.');
     END IF;
@@ -3042,7 +3343,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
 LANGUAGE sql AS $$
 SELECT CASE
-    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity' ELSE clock_timestamp() + (declared).retention
+    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity'
+        ELSE clock_timestamp() + (declared).retention
 END $$;
 
 -- Returns the next_position of a new instance.
@@ -3050,7 +3352,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema
 LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
 -- Locks the instance of a context, and creates it if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
@@ -3064,8 +3367,8 @@ BEGIN
         EXIT WHEN FOUND;
         expiry := @extschema@._inbox_instance_expiry(declared);
         first := @extschema@._inbox_first_position(declared);
-        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX CONCURRENTLY,
-        -- because the new index has the key, too.
+        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX
+        -- CONCURRENTLY, because the new index has the key, too.
         INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
         VALUES (declared.name, context, expiry, first)
         ON CONFLICT DO NOTHING
@@ -3075,22 +3378,27 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise, locks it.
+-- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise,
+-- locks it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_busy_instance(sequence text, context text) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     instance bigint;
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR NO KEY UPDATE SKIP LOCKED;
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context
+    FOR NO KEY UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
-        SELECT i.id INTO instance FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
+        SELECT i.id INTO instance FROM @extschema@.sequence_instance i
+        WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
     END IF;
     RETURN instance;
 END $$;
 
--- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another context,
--- the instances of both are needed. The one with the lower id is locked first, so that two resends cannot deadlock.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text) RETURNS void
+-- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
+-- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
+-- deadlock.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
@@ -3101,12 +3409,15 @@ BEGIN
     WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
     IF FOUND THEN
         SELECT i.id INTO new FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
-        PERFORM @extschema@._inbox_lock_instance(least(old, new)), @extschema@._inbox_lock_instance(old);
+        PERFORM @extschema@._inbox_lock_instance(least(old, new));
+        PERFORM @extschema@._inbox_lock_instance(old);
     END IF;
 END $$;
 
 -- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry timestamptz;
@@ -3114,7 +3425,8 @@ BEGIN
     IF instance.state <> 'OPEN' THEN
         expiry := @extschema@._inbox_instance_expiry(declared);
         UPDATE @extschema@.sequence_instance i
-        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = greatest(i.retain_until, expiry)
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false,
+            retain_until = greatest(i.retain_until, expiry)
         WHERE i.id = instance.id
         RETURNING i.* INTO instance;
     END IF;
@@ -3128,25 +3440,32 @@ DECLARE
     now    timestamptz := clock_timestamp();
     expiry timestamptz := now + retention;
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry WHERE i.id = ANY (instances);
+    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
+    WHERE i.id = ANY (instances);
 END $$;
 
 -- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[]) RETURNS TABLE (instance bigint, ns integer[])
+CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[])
+RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL GROUP BY 1 $$;
--- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row without an id. Its
--- payload is a separate argument, because PL/pgSQL copies a row at each call.
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL
+    GROUP BY 1 $$;
+-- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
 
--- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot hide it.
+-- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot
+-- hide it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
 LANGUAGE sql IMMUTABLE RETURN interval '100 years';
 
 -- Since when a message is really due.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(state text, next_attempt_at timestamptz, state_changed_at timestamptz) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(
+    state text, next_attempt_at timestamptz, state_changed_at timestamptz)
+RETURNS timestamptz
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(type text, key text, place bigint, message_key bytea, headers jsonb)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
+    type text, key text, place bigint, message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3161,11 +3480,13 @@ BEGIN
 END $$;
 
 -- Returns a stored message without its content, which then need not be written again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message)
+RETURNS @extschema@.sequenced_message
 LANGUAGE sql AS $$
 SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean)
+RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message;
@@ -3185,11 +3506,14 @@ BEGIN
 END $$;
 
 -- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
-    due    timestamptz := CASE WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating() END;
+    due    timestamptz := CASE
+        WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating()
+    END;
     stored bigint;
 BEGIN
     PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
@@ -3223,14 +3547,15 @@ BEGIN
     RETURN stored;
 END $$;
 
--- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases also cover
--- the WAITING messages before them.
+-- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases
+-- also cover the WAITING messages before them.
 CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
 SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
 WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
 COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
 
--- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would lose its lease.
+-- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would
+-- lose its lease.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_move_run_end(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3238,7 +3563,8 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
         WHERE m.leased_until IS NULL AND m.id = (
             SELECT o.id FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING' AND o.position < message.position
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
+              AND o.position < message.position
             ORDER BY o.position DESC LIMIT 1);
     END IF;
 END $$;
@@ -3251,19 +3577,23 @@ BEGIN
     WHERE m.sequence_instance_id = instance AND m.leased_until IS NOT NULL;
 END $$;
 
--- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea) RETURNS void
+-- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is
+-- stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
     failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(message.last_error, 2000)));
 BEGIN
     INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts, last_error, errors,
+        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
+            last_error, errors,
          next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone, invalid)
     VALUES
         (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
-         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts, left(message.last_error, 1000000), failure,
+         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts,
+         left(message.last_error, 1000000), failure,
          message.next_attempt_at, now, new_payload, message.message_key, message.headers, message.label,
          message.is_tombstone IS TRUE, message.invalid)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
@@ -3314,8 +3644,11 @@ BEGIN
     END IF;
 END $$;
 
--- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since" earlier keeps that time.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL) RETURNS boolean
+-- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since"
+-- earlier keeps that time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
+    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     since timestamptz := least(clock_timestamp(), due_since);
@@ -3325,7 +3658,8 @@ BEGIN
     SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since,
         leased_until = coalesce(m.leased_until, (
             SELECT e.leased_until FROM @extschema@._inbox_run_end e
-            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING' ORDER BY e.position LIMIT 1))
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+            ORDER BY e.position LIMIT 1))
     WHERE m.id = ANY (messages);
     IF NOT FOUND THEN
         RETURN false;
@@ -3334,46 +3668,59 @@ BEGIN
     RETURN true;
 END $$;
 
--- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY
--- with LIMIT does so even in a plan that was made while the table was empty.
+-- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min()
+-- and max(), ORDER BY with LIMIT does so even in a plan that was made while the table was empty.
 CREATE OR REPLACE VIEW @extschema@._inbox_line AS
 SELECT i.id, i.state, i.next_position, i.processed_ahead,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1)
+        IS NULL AS is_empty,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED'
+        LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING'
+        LIMIT 1) IS TRUE AS has_incoming,
     (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
      WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_waiting,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_ready,
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_ready,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_failed,
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_failed,
     (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC LIMIT 1) AS last_skipped
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC
+     LIMIT 1) AS last_skipped
 FROM @extschema@.sequence_instance i;
 COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
--- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is taken first,
--- and then its record is read again. Returns false if the message was skipped, or if another transaction has claimed it in the meantime.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(declared @extschema@.sequence_type, message @extschema@.sequenced_message) RETURNS boolean
+-- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
+-- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
+-- has claimed it in the meantime.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF message.state = 'SKIPPED' OR message.state = 'FAILED'
         -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
-        AND NOT @extschema@._inbox_insert_claim(declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
+        AND NOT @extschema@._inbox_insert_claim(
+            declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
             CASE WHEN message.rejected THEN 'claimed' ELSE 'stored' END)
     THEN
         RETURN false;
     END IF;
 
     PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = message.id AND (m.state = message.state) IS TRUE AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    WHERE m.id = message.id AND (m.state = message.state) IS TRUE
+      AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
     FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
     IF FOUND THEN
         RETURN true;
     ELSIF message.state = 'FAILED' THEN
-        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, message.sequence_instance_id);
+        PERFORM @extschema@._inbox_delete_claim(
+            declared, message.message_type, message.idempotence_id, message.sequence_instance_id);
     END IF;
     RETURN false;
 END $$;
@@ -3408,12 +3755,13 @@ BEGIN
         RETURN true;
     END IF;
     -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance);
+    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance);
 END $$;
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number makes
--- little difference, which it would with an array.
+-- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number
+-- makes little difference, which it would with an array.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -3457,7 +3805,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @ext
 LANGUAGE sql IMMUTABLE AS $$ SELECT 'keepOrder' = ANY ((declared).options) $$;
 
 -- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(declared @extschema@.sequence_type, instance bigint, type text) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(
+    declared @extschema@.sequence_type, instance bigint, type text)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT @extschema@._inbox_conditions_have_line(declared)
@@ -3466,14 +3816,17 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN (
-        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]     -- not through the index of the type
+        -- Not through the index of the type.
+        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]
         FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
           AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
 END $$;
 
 -- Returns why a message has to wait, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(declared @extschema@.sequence_type, instance bigint, type text, key text) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     rule    @extschema@.sequence_message_type;
@@ -3486,7 +3839,10 @@ BEGIN
     IF missing IS NOT NULL THEN
         RETURN 'waits for ' || array_to_string(missing, ', ');
     END IF;
-    first := CASE WHEN @extschema@._inbox_conditions_have_line(declared) THEN @extschema@._inbox_first_of_type(declared, instance, type) END;
+    first := CASE
+        WHEN @extschema@._inbox_conditions_have_line(declared)
+            THEN @extschema@._inbox_first_of_type(declared, instance, type)
+    END;
     IF first IS NULL THEN
         RETURN NULL;
     END IF;
@@ -3497,7 +3853,9 @@ BEGIN
 END $$;
 
 -- Returns the waiting messages whose turn has come.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(declared @extschema@.sequence_type, instance bigint, is_recording boolean) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(
+    declared @extschema@.sequence_type, instance bigint, is_recording boolean)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     waiting record;
@@ -3507,11 +3865,13 @@ BEGIN
     FOR waiting IN
         SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
         FROM (     -- with OFFSET, the join cannot choose the index of all messages by type
-            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
+            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
         JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
         GROUP BY t.message_type
     LOOP
-        CONTINUE WHEN NOT is_recording AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
+        CONTINUE WHEN NOT is_recording
+            AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
         first := @extschema@._inbox_first_of_type(declared, instance, waiting.message_type);
         IF first IS NULL OR is_recording THEN
             ready := ready || waiting.messages;
@@ -3523,13 +3883,16 @@ BEGIN
 END $$;
 
 -- An instance is complete when all its required types have passed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(
+    declared @extschema@.sequence_type, instance bigint, has_stored boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.messages = '[]' OR NOT @extschema@._inbox_may_be_complete(instance, declared.name) THEN
         RETURN false;
     ELSIF has_stored THEN
-        RETURN NOT @extschema@._inbox_has_unfinished(instance) AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+        RETURN NOT @extschema@._inbox_has_unfinished(instance)
+            AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
     END IF;
     FOR i IN REVERSE cardinality(declared.required_types) .. 1 LOOP     -- the last ones are usually missing
         IF @extschema@._inbox_processed_types(instance, declared.required_types[i:i]) = '{}' THEN
@@ -3540,7 +3903,9 @@ BEGIN
 END $$;
 
 -- Returns what the waiting messages of these types wait for.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(declared @extschema@.sequence_type, instance bigint, types text[]) RETURNS text[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(
+    declared @extschema@.sequence_type, instance bigint, types text[])
+RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     rule   @extschema@.sequence_message_type;
@@ -3551,11 +3916,14 @@ BEGIN
             @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors),
             ARRAY['message ' || @extschema@._inbox_first_of_type(declared, instance, rule.message_type)]);
     END LOOP;
-    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause) WHERE c.cause IS NOT NULL);
+    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause)
+        WHERE c.cause IS NOT NULL);
 END $$;
 
--- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also those that have none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
+-- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also
+-- those that have none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(
+    declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3566,15 +3934,21 @@ BEGIN
             SELECT ARRAY(
                 SELECT (
                     SELECT CASE
-                        WHEN count(p.has_passed) = count(*) THEN CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END
+                        WHEN count(p.has_passed) = count(*) THEN CASE
+                            WHEN will_process THEN 'PROCESSED'
+                            ELSE 'READY'
+                        END
                         WHEN count(p.has_passed) = 0 AND NOT will_process THEN 'WAITING'
                     END
                     FROM (
                         SELECT coalesce(
-                            (SELECT true FROM unnest(c.ns) AS e (n) WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
+                            (SELECT true FROM unnest(c.ns) AS e (n)
+                                WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
                             (SELECT true FROM @extschema@._inbox_instance_claim k
-                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type AND k.processed_at IS NOT NULL LIMIT 1))
-                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t WHERE t.message_type = types[u.n])) AS o (type)
+                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
+                               AND k.processed_at IS NOT NULL LIMIT 1))
+                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t
+                            WHERE t.message_type = types[u.n])) AS o (type)
                         OFFSET 0) AS p (has_passed))
                 FROM unnest(c.ns) AS u (n)) AS states
             FROM @extschema@._inbox_line l
@@ -3588,22 +3962,25 @@ BEGIN
 END $$;
 
 -- Of these instances, which store nothing, returns the complete ones.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(
+    declared @extschema@.sequence_type, instances bigint[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
         WHERE NOT EXISTS (
-            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r     -- the last ones are usually missing
+            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r  -- the last ones are usually missing
             WHERE (
                 SELECT true FROM @extschema@._inbox_instance_claim k
-                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r] AND k.processed_at IS NOT NULL
+                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r]
+                  AND k.processed_at IS NOT NULL
                 LIMIT 1) IS NULL));
 END $$;
 -- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
--- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position must be
--- able to pass each position.
+-- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position
+-- must be able to pass each position.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3625,24 +4002,28 @@ BEGIN
     END IF;
 END $$;
 
--- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last one with
--- a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
+-- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last
+-- one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decode_ranges(processed_ahead bigint[]) RETURNS int8multirange
 LANGUAGE sql IMMUTABLE RETURN (
-    SELECT coalesce(range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
+    SELECT coalesce(
+        range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
     FROM generate_subscripts(processed_ahead, 1) AS n
     WHERE processed_ahead[n] BETWEEN 1 AND 9223372036854775806);
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to be a duplicate, so
--- this does not save the start.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+-- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to
+-- be a duplicate, so this does not save the start.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
+        AND instance.processed_ahead = '{}'
+    THEN
         PERFORM FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
         LIMIT 1;
@@ -3653,7 +4034,9 @@ BEGIN
     RETURN instance;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF 'startAnywhere' = ANY (declared.options) THEN
@@ -3663,7 +4046,8 @@ BEGIN
 END $$;
 
 -- Returns why a message cannot have its position, or NULL if it can.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3679,7 +4063,9 @@ BEGIN
       AND m.position = place AND NOT m.rejected;     -- with the states, the index finds the position
     IF is_own THEN
         RETURN NULL;
-    ELSIF NOT is_own OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place THEN
+    ELSIF NOT is_own
+        OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place
+    THEN
         RETURN format('position %s is taken by another message', place);
     ELSIF place < instance.next_position THEN
         RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
@@ -3687,10 +4073,11 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a position
--- until it is resent, unless an operator has forced it.
+-- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a
+-- position until it is resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    known @extschema@.sequenced_message,
     OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3702,40 +4089,50 @@ BEGIN
     PERFORM @extschema@._inbox_check_position(instance.name, place);
     instance := @extschema@._inbox_position_start(declared, instance, place);
     PERFORM @extschema@._inbox_position_save_start(declared, instance);
-    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place) IS NOT NULL THEN
+    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place)
+        IS NOT NULL
+    THEN
         rejected_because := 'position_taken';
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real duplicate would have its
--- position there. Otherwise, two messages have one id, and the context would wait for ever.
+-- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real
+-- duplicate would have its position there. Otherwise, two messages have one id, and the context would wait for ever.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, context text, first_context text)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    context text, first_context text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
     IF @extschema@._inbox_is_recording(declared)
-        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+        OR @extschema@._inbox_position_conflict(
+            declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
     THEN
         RETURN NULL;
-    ELSIF first_context IS NOT NULL OR instance.id IS NULL OR instance.next_position = 1 AND instance.processed_ahead = '{}' THEN
+    ELSIF first_context IS NOT NULL OR instance.id IS NULL
+        OR instance.next_position = 1 AND instance.processed_ahead = '{}'
+    THEN
         PERFORM @extschema@._inbox_raise_invalid(
-            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type), @extschema@._inbox_shorten(message.idempotence_id)),
+            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
+                @extschema@._inbox_shorten(message.idempotence_id)),
             format('One was received in %s, the other one has position %s in context "%s".',
-                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'), message.position, @extschema@._inbox_shorten(context)),
+                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
+                message.position, @extschema@._inbox_shorten(context)),
             'Use ids that are unique for each message type.');
     END IF;
     RETURN format('a message with this id was received, but not at position %s', message.position);
 END $$;
 
--- Moves next_position past the position that was just processed, and past all finished positions that follow it. A rejected
--- message finishes none: its position may belong to another one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
+-- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
+-- rejected message finishes none: its position may belong to another one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     next  bigint := instance.next_position;
-    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
+    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}'
+        ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
 BEGIN
     IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
         SELECT greatest(next, processed, max(m.position)) INTO next
@@ -3749,7 +4146,8 @@ BEGIN
         next := lower(multirange(int8range(next, NULL)) - ahead);
         EXIT WHEN next = 9223372036854775807 OR NOT EXISTS (
             SELECT FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next AND NOT m.rejected
+            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next
+              AND NOT m.rejected
               AND (m.state = 'SKIPPED' OR declared.on_failure = 'skip' AND m.next_attempt_at IS NULL));
         next := next + 1;
     END LOOP;
@@ -3757,12 +4155,14 @@ BEGIN
     ahead := ahead * multirange(int8range(next, NULL));
     instance.next_position := next;
     instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead WHERE i.id = instance.id;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead
+    WHERE i.id = instance.id;
     RETURN instance;
 END $$;
 
 -- Returns the waiting messages whose turn has come.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
@@ -3771,7 +4171,8 @@ BEGIN
 END $$;
 
 -- An instance is complete when one of its final types has passed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN declared.required_types <> '{}' AND NOT @extschema@._inbox_has_unfinished(instance)
@@ -3783,7 +4184,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_position_waits_for(next_position b
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN next_position IS NOT NULL THEN ARRAY['position ' || next_position::text] END;
 
 -- Returns the first position that is not missing.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS bigint
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     stored bigint;
@@ -3801,60 +4205,76 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[], will_process boolean)
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[],
+    will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
-        SELECT u.n, CASE WHEN line.is_next AND will_process THEN 'PROCESSED' WHEN line.is_next AND u.n = c.ns[1] THEN 'READY' ELSE 'WAITING' END,
+        SELECT u.n, CASE
+            WHEN line.is_next AND will_process THEN 'PROCESSED'
+            WHEN line.is_next AND u.n = c.ns[1] THEN 'READY'
+            ELSE 'WAITING'
+        END,
             positions[u.n]
         FROM @extschema@._inbox_by_instance(instances, ns) AS c
         CROSS JOIN LATERAL (
-            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}' AND CASE
+            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}'
+                AND CASE
                 WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
-                ELSE NOT l.has_incoming AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
-                    AND (positions[c.ns[1]] > l.next_position OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
+                ELSE NOT l.has_incoming
+                    AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                    AND (positions[c.ns[1]] > l.next_position
+                        OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
             END AS fits
             FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
         CROSS JOIN unnest(c.ns) AS u (n)
         WHERE line.fits AND (
-            SELECT bool_and(positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
+            SELECT bool_and(
+                positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
             FROM generate_subscripts(c.ns, 1) AS r);
 END $$;
 -- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
 --
--- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an open instance, so
--- a message that need not wait writes nothing but its claim.
+-- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
+-- open instance, so a message that need not wait writes nothing but its claim.
 
 -- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
 -- do not. There is one query for each state, because then each one reads a single entry of the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, instance bigint) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, instance bigint)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN least(
-        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+        (SELECT m.position FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
             AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL) ORDER BY 1 LIMIT 1),
-        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'READY' ORDER BY 1 LIMIT 1),
-        (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
+        (SELECT m.position FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state = 'READY' ORDER BY 1 LIMIT 1),
+        (SELECT m.position FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
 END $$;
 
 -- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_place_in_line(instance bigint, known @extschema@.sequenced_message) RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_in_line(instance bigint, known @extschema@.sequenced_message)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
         RETURN known.position;
     END IF;
-    RETURN (SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l WHERE l.id = instance);
+    RETURN (SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l
+        WHERE l.id = instance);
 END $$;
 
 -- Locks the line of a context, if there is one, and claims a message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
-    declared @extschema@.sequence_type, context text, type text, key text, OUT instance @extschema@.sequence_instance, OUT is_claimed boolean)
+    declared @extschema@.sequence_type, context text, type text, key text, OUT instance @extschema@.sequence_instance,
+    OUT is_claimed boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    -- If a failure has started a line while this waited for the claim, the inner block gives the claim back, and this begins again: locks
-    -- of instances come before claims.
+    -- If a failure has started a line while this waited for the claim, the inner block gives the claim back, and this
+    -- begins again: locks of instances come before claims.
     LOOP
         PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
         IF current_setting('transaction_isolation') = 'read committed' THEN
@@ -3868,7 +4288,8 @@ BEGIN
         BEGIN
             is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
             EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
-                SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE);
+                SELECT FROM @extschema@.sequence_instance i
+                WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE);
             RAISE SQLSTATE 'IB001';
         EXCEPTION
             WHEN SQLSTATE 'IB001' THEN NULL;
@@ -3877,14 +4298,18 @@ BEGIN
 END $$;
 
 -- Returns why a message has to wait, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS text
 LANGUAGE sql AS $$
 SELECT CASE
-    WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place THEN 'waits for an earlier message of its context'
+    WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place
+        THEN 'waits for an earlier message of its context'
 END $$;
 
 -- Returns the first message in line, if it waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     first   record;
@@ -3896,7 +4321,8 @@ BEGIN
         RETURN ARRAY[first.id];
     END IF;
     SELECT m.id, m.position INTO waiting
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY m.position LIMIT 1;
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    ORDER BY m.position LIMIT 1;
     IF NOT FOUND OR @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
         RETURN '{}';
     END IF;
@@ -3904,17 +4330,20 @@ BEGIN
 END $$;
 
 -- An instance is complete when its line is empty.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_first_in_line(declared, instance) IS NULL AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
+    RETURN @extschema@._inbox_first_in_line(declared, instance) IS NULL
+        AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
 END $$;
 
 -- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_retention() RETURNS interval
 LANGUAGE sql IMMUTABLE RETURN interval '1 hour';
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint) RETURNS text[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint)
+RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
     first bigint := @extschema@._inbox_first_in_line(declared, instance);
@@ -3926,14 +4355,15 @@ BEGIN
 END $$;
 
 -- When an operator closes an instance, its messages hold nothing back any more.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_dissolve_line(instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.sequence_instance_id = instance;
 END $$;
 
--- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail() stores a plain
--- message, for which no successor waits.
+-- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
+-- stores a plain message, for which no successor waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3943,12 +4373,14 @@ BEGIN
         RAISE WARNING USING
             MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
             DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
-            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).', @extschema@._inbox_shorten(declared.name));
+            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).',
+                @extschema@._inbox_shorten(declared.name));
     END IF;
 END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(
+    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3964,24 +4396,29 @@ BEGIN
             FROM @extschema@._inbox_by_instance(instances, ns) AS c
             CROSS JOIN LATERAL (
                 SELECT CASE
-                    WHEN count(*) = 0 THEN CASE WHEN NOT will_process THEN 0 END     -- nothing waits without one of these
+                    WHEN count(*) = 0 THEN CASE WHEN NOT will_process THEN 0 END  -- nothing waits without one of these
                     WHEN count(*) < 20 AND bool_and(m.state <> 'INCOMING') AND bool_or(m.holds_back)
                     THEN greatest(max(m.position), (
                         -- WAITING sorts last. Each further index condition would be tested for a whole page of entries.
                         SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
-                        WHERE o.sequence_instance_id = c.instance AND (o.position > 0) IS TRUE ORDER BY o.state DESC, o.position DESC LIMIT 1))
+                        WHERE o.sequence_instance_id = c.instance AND (o.position > 0) IS TRUE
+                        ORDER BY o.state DESC, o.position DESC LIMIT 1))
                 END AS last
                 FROM (
-                    SELECT o.state, o.position, o.position > 0 AND (declared.on_failure = 'block' OR o.next_attempt_at IS NOT NULL) AS holds_back
+                    SELECT o.state, o.position, o.position > 0
+                        AND (declared.on_failure = 'block' OR o.next_attempt_at IS NOT NULL) AS holds_back
                     FROM @extschema@.sequenced_message o
-                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m     -- also FAILED and INCOMING
+                    -- Also FAILED and INCOMING.
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m
                 OFFSET 0) AS line
             WHERE line.last IS NOT NULL) AS p;
 END $$;
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
--- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is valid.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint) RETURNS bigint
+-- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is
+-- valid.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering IS DISTINCT FROM 'position' THEN
@@ -4001,22 +4438,30 @@ LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
 -- Prepares a locked instance for a message that will be stored in it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE declared.ordering WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance) ELSE instance END;
 END $$;
 
--- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place first.
+-- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place
+-- first.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text, INOUT place bigint, is_new boolean,
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
+    INOUT place bigint, is_new boolean,
     OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
         IF instance.id IS NOT NULL THEN
-            place := CASE WHEN is_new THEN @extschema@._inbox_place_in_line(instance.id, @extschema@._inbox_find_message(type, key, false)) ELSE place END;
+            place := CASE
+                WHEN is_new THEN @extschema@._inbox_place_in_line(
+                    instance.id, @extschema@._inbox_find_message(type, key, false))
+                ELSE place
+            END;
             reason := @extschema@._inbox_arrival_blocker(declared, instance, place);
         END IF;
     WHEN 'conditions' THEN
@@ -4046,14 +4491,18 @@ BEGIN
 END $$;
 
 -- Saves what _inbox_decide() has changed in an instance, if the message may run but is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
 LANGUAGE sql AS $$ SELECT @extschema@._inbox_position_save_start(declared, instance) $$;
 
--- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the decision duplicate.
--- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
+-- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the
+-- decision duplicate. If the caller "will_process" the message as soon as it may run, its claim is marked as processed
+-- right away.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     declared @extschema@.sequence_type, context text, type text, key text, given_place bigint, will_process boolean,
-    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
+    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text,
+    OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
     line    record;
@@ -4072,7 +4521,8 @@ BEGIN
         IF @extschema@._inbox_has_line(declared) THEN
             PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
         END IF;
-        verdict := @extschema@._inbox_decide(declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
+        verdict := @extschema@._inbox_decide(
+            declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
         IF NOT @extschema@._inbox_insert_claim(declared, type, key, (verdict.instance).id,
             CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
         THEN
@@ -4092,21 +4542,24 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
     OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, false);
+    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(
+        message.message_type, message.idempotence_id, false);
     first_context text;
     here          @extschema@.sequence_instance;
 BEGIN
     stored := known.id;
     instance := known.sequence_instance_id;
     IF declared.ordering = 'arrival' THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;
     instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
     SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
     IF first_context IS DISTINCT FROM context THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
         instance := coalesce(instance, here.id);
         IF declared.ordering = 'position' THEN
             reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
@@ -4118,12 +4571,14 @@ END $$;
 
 -- Where a failure stands. "known" is the record that the message already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, known @extschema@.sequenced_message,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    known @extschema@.sequenced_message,
     OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'position' THEN
-        SELECT p.* INTO place, rejected_because FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
+        SELECT p.* INTO place, rejected_because
+        FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
     ELSIF declared.ordering = 'arrival' THEN
         place := @extschema@._inbox_place_in_line(instance.id, known);
         IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
@@ -4133,16 +4588,20 @@ BEGIN
 END $$;
 
 -- Whether a rejected message can have its place after all, because nobody else has it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN declared.ordering <> 'position'
-        OR @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
+        OR @extschema@._inbox_position_conflict(
+            declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
 END $$;
 
 -- Which waiting messages are released.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean)
+RETURNS bigint[]
 LANGUAGE sql AS $$
 SELECT CASE (declared).ordering
     WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
@@ -4154,11 +4613,14 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
 SELECT 'waits, although ' || CASE (declared).ordering
-    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed' WHEN 'position' THEN 'it is next'
+    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed'
+        WHEN 'position' THEN 'it is next'
 END $$;
 
 -- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(
+    declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true)
+RETURNS boolean
 LANGUAGE sql AS $$
 SELECT CASE (declared).ordering
     WHEN 'arrival' THEN NOT has_stored OR @extschema@._inbox_arrival_is_complete(declared, instance)
@@ -4169,16 +4631,18 @@ END $$;
 -- How long a complete instance is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
 LANGUAGE sql IMMUTABLE AS $$
-SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention() ELSE (declared).retention END $$;
+SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention()
+    ELSE (declared).retention END $$;
 
--- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the search_path of
--- its user, so this one sets its own.
+-- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
+-- search_path of its user, so this one sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
     declared @extschema@.sequence_type;
 BEGIN
-    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name WHERE i.id = instance;
+    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+    WHERE i.id = instance;
     RETURN CASE declared.ordering
         WHEN 'arrival' THEN @extschema@._inbox_arrival_waits_for(declared, instance)
         WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
@@ -4187,7 +4651,8 @@ END $$;
 
 -- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
 -- closes the instance if it is complete. Returns whether a message is READY.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4212,7 +4677,10 @@ BEGIN
 END $$;
 
 -- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS void
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'arrival' AND NOT @extschema@._inbox_arrival_is_complete(declared, instance.id) THEN
@@ -4222,7 +4690,9 @@ BEGIN
 END $$;
 
 -- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
+    declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4237,7 +4707,8 @@ BEGIN
         PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
     END LOOP;
     UPDATE @extschema@.sequenced_message m SET
-        state = 'FAILED', rejected = true, rejected_because = 'instance_ended', last_error = coalesce(m.last_error, reason),
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
+        last_error = coalesce(m.last_error, reason),
         next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
     WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
     IF declared.ordering = 'arrival' THEN
@@ -4253,8 +4724,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering <> 'arrival' $$;
 
--- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or READY and WAITING if the
--- caller "may_store" them. An ordering is free to plan none.
+-- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
+-- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
     will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
@@ -4262,20 +4733,26 @@ LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
     FROM (
-        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process) WHERE declared.ordering = 'arrival'
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process)
+        WHERE declared.ordering = 'arrival'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process) WHERE declared.ordering = 'conditions'
+        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
+        WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process) WHERE declared.ordering = 'position'
+        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process)
+        WHERE declared.ordering = 'position'
         UNION ALL
-        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL WHERE declared.name IS NULL) AS p
+        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
+        WHERE declared.name IS NULL) AS p
     WHERE may_store OR p.state = 'PROCESSED';
 END $$;
 
 -- Which instances such a plan has completed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
+RETURNS bigint[]
 LANGUAGE sql AS $$
-SELECT CASE (declared).ordering WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;
+SELECT CASE (declared).ordering
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
 -- Releases what waited for a message that has left this instance. The library calls this, too.
@@ -4287,21 +4764,26 @@ BEGIN
     PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
 END $$;
 
--- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process" it, and is stored as
--- READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says that the instance has a READY message.
+-- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
+-- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
+-- that the instance has a READY message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea, instance @extschema@.sequence_instance,
-    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint, OUT released boolean)
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
+    instance @extschema@.sequence_instance,
+    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint,
+    OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
 BEGIN
     IF @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(message.message_type, message.idempotence_id, false)).sequence_instance_id;
+        old := (@extschema@._inbox_find_message(
+            message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
         IF coalesce(old, instance.id) IS NOT NULL THEN
-            PERFORM @extschema@._inbox_resolve_failure(message.message_type, message.idempotence_id, coalesce(old, instance.id));
+            PERFORM @extschema@._inbox_resolve_failure(
+                message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
         released := @extschema@._inbox_release_successors(declared, instance, place);
     ELSE
@@ -4311,7 +4793,8 @@ BEGIN
         IF decision = 'rejected' THEN
             message.rejected_because := rejected_because;
             message.last_error := reason;
-            PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+            PERFORM @extschema@._inbox_delete_claim(
+                declared, message.message_type, message.idempotence_id, instance.id);
         ELSIF decision = 'buffered' THEN
             instance := @extschema@._inbox_reopen(declared, instance);
         ELSE
@@ -4326,7 +4809,9 @@ BEGIN
 END $$;
 
 -- Gives the INCOMING messages of a locked instance their places, in the order of their arrival.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message;
@@ -4337,10 +4822,12 @@ BEGIN
     END IF;
     instance := @extschema@._inbox_open_line(declared, instance);
     FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
+        SELECT m.* FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
         ORDER BY m.id + 0     -- not through the primary key
     LOOP
-        verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, true);
+        verdict := @extschema@._inbox_decide(
+            declared, instance, message.message_type, message.idempotence_id, message.position, true);
         instance := verdict.instance;
         PERFORM @extschema@._inbox_accept(
             declared, message, message.payload,
@@ -4349,9 +4836,10 @@ BEGIN
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
 
--- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence rejects it,
--- or NULL if another transaction has claimed it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+-- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
+-- rejects it, or NULL if another transaction has claimed it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4360,13 +4848,16 @@ DECLARE
 BEGIN
     IF message.rejected AND message.position IS NULL AND @extschema@._inbox_has_positions(declared) THEN
         RETURN 'position_unknown';
-    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared)) THEN
+    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL
+        OR NOT @extschema@._inbox_is_untyped(declared))
+    THEN
         RETURN 'type_undeclared';
     ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN
         RETURN NULL;
     END IF;
 
-    verdict := @extschema@._inbox_decide(declared, instance, message.message_type, message.idempotence_id, message.position, false);
+    verdict := @extschema@._inbox_decide(
+        declared, instance, message.message_type, message.idempotence_id, message.position, false);
     IF verdict.decision = 'rejected' THEN
         PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
         RETURN verdict.rejected_because;
@@ -4382,7 +4873,8 @@ BEGIN
 END $$;
 
 -- Does the same without waiting for a transaction that has the message in flight.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4399,7 +4891,9 @@ EXCEPTION
 END $$;
 
 -- Decides on everything in a locked instance that is due but not READY: incoming messages and retries.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(declared @extschema@.sequence_type, instance @extschema@.sequence_instance) RETURNS @extschema@.sequence_instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -4418,16 +4912,19 @@ BEGIN
     LOOP
         outcome := @extschema@._inbox_try_requeue(declared, instance, message);
         IF outcome <> 'requeued' THEN
-            UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
-            PERFORM @extschema@._inbox_message_has_passed(instance.id);     -- with on_failure => 'skip', it holds nothing back any more
+            UPDATE @extschema@.sequenced_message m
+                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
+            -- With on_failure => 'skip', it holds nothing back any more.
+            PERFORM @extschema@._inbox_message_has_passed(instance.id);
         END IF;
     END LOOP;
     RETURN CASE WHEN FOUND THEN @extschema@._inbox_lock_instance(instance.id) ELSE instance END;
 END $$;
 
--- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns NULL if
--- there is no such message. For "with_time", see _inbox_mark_processed().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
+-- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns
+-- NULL if there is no such message. For "with_time", see _inbox_mark_processed().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4436,9 +4933,10 @@ DECLARE
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
-        PERFORM @extschema@._inbox_mark_processed(declared, message.message_type, message.idempotence_id, message.created_at, with_time),
-            @extschema@._inbox_release_successors(declared, instance, message.position),
-            @extschema@._inbox_count(kind, message.message_type, 'released');
+        PERFORM @extschema@._inbox_mark_processed(
+            declared, message.message_type, message.idempotence_id, message.created_at, with_time);
+        PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
+        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
             PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
         END IF;
@@ -4453,12 +4951,14 @@ BEGIN
     RAISE object_not_in_prerequisite_state USING
         MESSAGE = format('this transaction itself has processed message "%s"', @extschema@._inbox_shorten(message)),
         DETAIL = 'It would count as processed after the commit, although its handler has failed.',
-        HINT = 'Set the savepoint before the message is received. Roll back to it, or roll back everything, and then record the failure.';
+        HINT = 'Set the savepoint before the message is received. '
+            'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
 -- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
     known @extschema@.sequenced_message, error text, retry_after interval, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -4477,16 +4977,19 @@ BEGIN
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN     -- it has failed in another context before
+    -- It has failed in another context before.
+    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
-    PERFORM @extschema@._inbox_count(CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
+    PERFORM @extschema@._inbox_count(
+        CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
 END $$;
 
 -- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
 -- is already processed or skipped, or if another instance has accepted it since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
     error text, retry_after interval)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -4498,18 +5001,23 @@ DECLARE
     known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
     claim  record;
 BEGIN
-    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id, is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
+    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
+        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
     IF claim.is_deleted THEN
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known, error, retry_after, coalesce(known.attempts, claim.failures, 0) + 1);
+        PERFORM @extschema@._inbox_write_failure(
+            declared, instance, message, payload, known, error, retry_after,
+            coalesce(known.attempts, claim.failures, 0) + 1);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
     RETURN claim.is_deleted;
 END $$;
 
--- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a plain consumer.
+-- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
+-- plain consumer.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
+    OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF stored IS NULL THEN
@@ -4517,43 +5025,50 @@ BEGIN
     END IF;
     LOOP
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved while this waited for the lock
+        -- It has not moved while this waited for the lock.
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
         instance := @extschema@._inbox_settle(declared, instance);
     END LOOP;
     message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;
--- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the others to the
--- code for single messages, and has the same result as that would have.
+-- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
+-- others to the code for single messages, and has the same result as that would have.
 --
--- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup is a scalar
--- subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
+-- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup
+-- is a scalar subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
 
 -- Returns the instance of each context, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context) FROM unnest(contexts) AS c (context));
+        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context)
+        FROM unnest(contexts) AS c (context));
 END $$;
 
 -- Creates the missing "instances" of the messages "ns", sorted by context.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[]) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
     first   bigint := @extschema@._inbox_first_position(declared);
-    missing text[] := ARRAY(SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
+    missing text[] := ARRAY(
+        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
 BEGIN
     INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
     SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
     ON CONFLICT DO NOTHING;
 END $$;
 
--- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that the new messages "ns"
--- need. Returns the instance of each message, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+-- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
+-- the new messages "ns" need. Returns the instance of each message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
+    declared @extschema@.sequence_type, contexts text[], ns integer[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     needs_all boolean := @extschema@._inbox_always_has_instance(declared);
@@ -4568,13 +5083,17 @@ BEGIN
         WITH locked AS MATERIALIZED (
             SELECT c.members, (
                 SELECT i.id FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN') FOR NO KEY UPDATE) AS instance
-            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN')
+                FOR NO KEY UPDATE) AS instance
+            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members
+                FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
         SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
 END $$;
 
 -- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(declared @extschema@.sequence_type, contexts text[], ns integer[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(
+    declared @extschema@.sequence_type, contexts text[], ns integer[])
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     instances bigint[] := @extschema@._inbox_find_instances(declared.name, contexts);
@@ -4585,16 +5104,19 @@ BEGIN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
         instances := @extschema@._inbox_find_instances(declared.name, contexts);
     END IF;
-    locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
+    locked := ARRAY(
+        SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
     FOREACH busy IN ARRAY ARRAY(SELECT unnest(instances) EXCEPT SELECT unnest(locked)) LOOP
         instances := array_replace(instances, busy, NULL);
     END LOOP;
     RETURN instances;
 END $$;
 
--- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each message that
--- was processed in it. Those that are not complete are open afterwards.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[]) RETURNS void
+-- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
+-- message that was processed in it. Those that are not complete are open afterwards.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
+    declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     expiry timestamptz := @extschema@._inbox_instance_expiry(declared);
@@ -4604,16 +5126,19 @@ BEGIN
         touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
     END IF;
     UPDATE @extschema@.sequence_instance i SET
-        next_position = CASE WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id)) END,
+        next_position = CASE
+            WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id))
+        END,
         state = 'OPEN', closed_at = NULL, closed_by_operator = false,
         retain_until = CASE i.state WHEN 'OPEN' THEN i.retain_until ELSE expiry END
     WHERE i.id = ANY (touched);
 END $$;
 
--- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the caller looked, or
--- has started a line for it, or if it may be known under one of the claim names "aliases".
+-- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
+-- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
-    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[], ns integer[], states text[])
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
+    ns integer[], states text[])
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -4622,9 +5147,11 @@ BEGIN
         RAISE SQLSTATE 'IB001';
     ELSIF EXISTS (
         SELECT FROM unnest(ns) AS n
-        WHERE (SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        WHERE (SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
            OR instances[n] IS NULL AND contexts[n] IS NOT NULL
-              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
+              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i
+                  WHERE i.name = declared.name AND i.context_id = contexts[n]))
     THEN
         RAISE SQLSTATE 'IB001';
     END IF;
@@ -4634,30 +5161,40 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next positions. Returns those
--- messages and their records, the "successors" that they release with their instances, and the instances that they leave "complete".
--- It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort before WAITING, so any such message breaks the match.
--- Positions are consecutive if each one is the same "shift" away from its rank.
+-- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next
+-- positions. Returns those messages and their records, the "successors" that they release with their instances, and the
+-- instances that they leave "complete". It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort
+-- before WAITING, so any such message breaks the match. Positions are consecutive if each one is the same "shift" away
+-- from its rank.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
     instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
-        SELECT c.instance, c.ns, line.ids[:c.length] AS ids, i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
-            CASE WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position THEN line.ids[c.length + 1] END AS successor
+        SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
+            i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
+            CASE
+                WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position
+                    THEN line.ids[c.length + 1]
+            END AS successor
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
         CROSS JOIN LATERAL (
-            SELECT o.next_position FROM @extschema@.sequence_instance o WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
+            SELECT o.next_position FROM @extschema@.sequence_instance o
+            WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, bool_and((
                 m.state = CASE m.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END
-                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
-                min(m.position - m.rank) AS least_shift, max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
+                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]]
+                    AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
+                min(m.position - m.rank) AS least_shift,
+                max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
             FROM (
-                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id, row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
+                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id,
+                    row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
                 FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = c.instance AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
+                WHERE o.sequence_instance_id = c.instance
+                  AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
                 ORDER BY o.state, o.position LIMIT c.length + 1) AS m) AS line
         WHERE line.matches AND line.least_shift = line.greatest_shift AND line.places[c.length] > 0
           AND line.places[1] = coalesce(i.next_position, line.places[1]))
@@ -4668,7 +5205,8 @@ BEGIN
 END $$;
 
 -- Deletes the records of messages that count as processed when this transaction commits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[]) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     kind  text := CASE WHEN declared.name IS NULL THEN 'consumer' ELSE 'sequence' END;
@@ -4676,17 +5214,23 @@ DECLARE
 BEGIN
     FOR taken IN
         WITH deleted AS (
-            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records) RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
-        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since, count(*) FILTER (WHERE d.attempts > 0) AS retries
+            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records)
+            RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
+        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since,
+            count(*) FILTER (WHERE d.attempts > 0) AS retries
         FROM deleted d GROUP BY d.message_type
     LOOP
-        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since),
-            @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys)), @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since);
+        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys));
+        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
     END LOOP;
 END $$;
 
--- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has taken.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[]) RETURNS integer[]
+-- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has
+-- taken.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
+RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
     records bigint[];
@@ -4694,12 +5238,14 @@ DECLARE
     passed  bigint[];
 BEGIN
     IF declared.name IS NULL THEN
-        -- The record of a failed message must not be locked before its claim, and one that this waited for may have failed.
+        -- The record of a failed message must not be locked before its claim, and one that this waited for may have
+        -- failed.
         SELECT coalesce(array_agg(n), '{}'), array_agg(m.id) INTO ns, records
         FROM unnest(ns) AS n
         CROSS JOIN LATERAL (
             SELECT o.id FROM @extschema@.sequenced_message o
-            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n] AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
+            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n]
+              AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
             FOR UPDATE SKIP LOCKED) AS m;
         PERFORM @extschema@._inbox_hand_out_records(declared, records);
         RETURN ns;
@@ -4708,8 +5254,9 @@ BEGIN
     END IF;
     runs := @extschema@._inbox_find_runs(instances, types, keys, ns);
     passed := ARRAY(SELECT instances[n] FROM unnest(runs.ns) AS n);
-    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records), @extschema@._inbox_mark_ready(runs.released, runs.successors),
-        @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
+    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
+    PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
+    PERFORM @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
     RETURN runs.ns;
 END $$;
 
@@ -4730,17 +5277,21 @@ BEGIN
              payload, message_key, headers, label, is_tombstone)
         SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state, CASE p.state WHEN 'READY' THEN due END, now,
             payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
-        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED' ORDER BY u.n) AS p;
+        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
+            ORDER BY u.n) AS p;
     END IF;
     SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
         coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
     INTO used
     FROM unnest(ns, states) AS p (n, state) WHERE instances[p.n] IS NOT NULL;
     IF used.touched IS NOT NULL THEN
-        PERFORM @extschema@._inbox_update_instances(declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed)), @extschema@._inbox_notify(used.ready);
+        PERFORM @extschema@._inbox_update_instances(
+            declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
+        PERFORM @extschema@._inbox_notify(used.ready);
     END IF;
 END $$;
 -- Housekeeping of instances and stored messages.
+-- Access: operator.
 
 -- Deletes the expired dead letters of plain consumers. Returns their number.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
@@ -4753,7 +5304,8 @@ BEGIN
     DELETE FROM @extschema@.sequenced_message m
     WHERE m.id = ANY (ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
-        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL AND o.created_at < failed_before
+        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL
+          AND o.created_at < failed_before
           AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED));
@@ -4761,8 +5313,8 @@ BEGIN
     RETURN removed;
 END $$;
 
--- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing back, and the
--- error texts of skipped messages, which can contain personal data. Returns the number of changes.
+-- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing
+-- back, and the error texts of skipped messages, which can contain personal data. Returns the number of changes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4771,13 +5323,18 @@ DECLARE
 BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
-        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
-          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
+        -- With the next line, the predicate of the index.
+        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)
+          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL
+              OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
           AND (m.state = 'SKIPPED' OR (
-              SELECT m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
-                  SELECT FROM @extschema@.sequenced_message w WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              SELECT m.position < i.next_position
+                  OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
+                  SELECT FROM @extschema@.sequenced_message w
+                  WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position' AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position'
+                AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
@@ -4800,7 +5357,8 @@ BEGIN
         FROM @extschema@.sequence_type s
         JOIN @extschema@.sequence_instance i ON i.name = s.name
         WHERE i.state IN ('CLOSED', 'EXPIRED')
-          AND i.retain_until BETWEEN '-infinity' AND now     -- a range, so that Postgres expects few rows and uses the index
+          -- A range, so that Postgres expects few rows and uses the index.
+          AND i.retain_until BETWEEN '-infinity' AND now
           AND (candidates IS NULL OR i.id = ANY (candidates))
           AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
           AND NOT EXISTS (
@@ -4809,12 +5367,14 @@ BEGIN
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
               WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY', 'INCOMING') OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+                  m.state IN ('WAITING', 'READY', 'INCOMING')
+                      OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
         LIMIT batch_size);
 END $$;
 
--- Streams never end. But their instances can have an end from an older version, or from a declaration with a final type. If a
--- declaration gives a stream an end, its instances get one, too. Returns the number of changes.
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
+-- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes.
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4834,7 +5394,8 @@ BEGIN
     FOR ended IN
         SELECT o.id, now + s.retention AS expiry
         FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN' AND o.retain_until = 'infinity'
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN'
+          AND o.retain_until = 'infinity'
         LIMIT batch_size
         FOR UPDATE OF o SKIP LOCKED
     LOOP
@@ -4845,7 +5406,8 @@ BEGIN
 END $$;
 
 -- Ends the instances whose retention is over.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(batch_size integer, OUT closed bigint, OUT expired bigint)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(
+    batch_size integer, OUT closed bigint, OUT expired bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -4870,7 +5432,8 @@ BEGIN
                 PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
                 closed := closed + 1;
             ELSE
-                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
+                PERFORM @extschema@._inbox_end_instance(
+                    declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
                 expired := expired + 1;
             END IF;
         END;
@@ -4878,7 +5441,8 @@ BEGIN
 END $$;
 
 -- Does one batch of each kind of work above. "more" says that one of them has a backlog.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
+    batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     kept  bigint;
@@ -4892,13 +5456,1304 @@ BEGIN
 
     ended := @extschema@._inbox_removable_instances(NULL, batch_size);
     ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
-    ended := @extschema@._inbox_removable_instances(ended, batch_size);     -- a message may have arrived before the lock
+    ended := @extschema@._inbox_removable_instances(ended, batch_size);  -- a message may have arrived before the lock
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size), @extschema@._inbox_remove_leftovers(batch_size))
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
+        @extschema@._inbox_remove_leftovers(batch_size))
         >= batch_size OR more;
 END $$;
+-- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
+--
+-- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
+-- and so does a rollback. It therefore never outlives its transaction, and it writes nothing.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_not_done() RETURNS integer
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE invalid_transaction_termination USING
+        MESSAGE = 'cannot commit after inbox_take() without inbox_done()',
+        DETAIL = 'The message would count as processed before its handler has finished.',
+        HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
+            'Turn autocommit off, and do not commit in the handler.';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
+END $$;
+
+-- Returns its argument.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF is_taken AND (
+        current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' OR NOT @extschema@._inbox_is_guarded())
+    THEN
+        EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD FOR SELECT @extschema@._inbox_raise_not_done()';
+    END IF;
+    PERFORM set_config('inbox.take_was_called', 'on', true);
+    RETURN is_taken;
+END $$;
+
+-- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    guard refcursor := 'inbox_commit_guard';
+BEGIN
+    CLOSE guard;
+EXCEPTION
+    WHEN invalid_cursor_name THEN     -- nothing was taken
+        IF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
+            RAISE invalid_transaction_termination USING
+                MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+                DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+                HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
+                    'Do not commit or roll back in the handler.';
+        END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_done IS
+    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
+-- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
+-- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
+
+-- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
+-- a producer.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
+LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
+LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
+    encoded bytea;
+BEGIN
+    IF payload_text IS NULL THEN
+        RETURN bytes;
+    END IF;
+    encoded := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
+    IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'the payload is missing',
+            'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
+            'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.');
+    ELSIF bytes <> encoded THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
+    END IF;
+    RETURN coalesce(bytes, encoded);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
+    THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+    END IF;
+    PERFORM @extschema@._inbox_lock_declarations();
+    RETURN @extschema@._inbox_declaration(consumer);
+END $$;
+
+-- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text)
+RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
+    declared @extschema@.sequence_type, consumer text, key text, context text, payload bytea, type text, place bigint,
+    message_key bytea, headers jsonb)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message := @extschema@._inbox_new_message(
+        @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
+        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key,
+        headers);
+BEGIN
+    message.label := type;
+    message.is_tombstone := payload IS NULL;
+    RETURN message;
+END $$;
+
+-- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has
+-- with or without a context, or had under an earlier declaration.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
+    declared @extschema@.sequence_type, consumer text, context text, type text)
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    own        text := CASE
+        WHEN context IS NULL THEN consumer
+        ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type))
+    END;
+    former     record;
+    others     text[];
+BEGIN
+    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = type AND type <> consumer) AS had_type
+    INTO former
+    FROM @extschema@.sequence_former_type f
+    WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
+    IF is_untyped OR former.was_untyped THEN
+        others := ARRAY[consumer, @extschema@._inbox_stream_name(consumer)];
+    END IF;
+    IF former.had_type AND @extschema@._inbox_sequence_of(type) IS NULL THEN
+        others := others || @extschema@._inbox_stream_name(type);
+    END IF;
+    RETURN own || array_remove(others, own);
+END $$;
+
+-- Returns the stored message that decides about a delivery. One that inbox_fail() stored without a payload does not: it
+-- needs the resend.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_names text[], key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    name   text;
+    absent text;
+    stored bigint;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        -- The usual case, and much cheaper.
+        IF @extschema@._inbox_type_of(name) = absent
+            OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key)
+        THEN
+            absent := @extschema@._inbox_type_of(name);
+            CONTINUE;
+        END IF;
+        SELECT m.id INTO stored
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
+          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
+          AND consumer = coalesce(
+              (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
+          AND NOT (name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0 AND m.payload IS NULL
+              AND NOT m.is_tombstone);
+        EXIT WHEN FOUND;
+    END LOOP;
+    RETURN stored;
+END $$;
+
+-- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(
+    context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
+BEGIN
+    IF coalesce(message.idempotence_id, '') = '' THEN
+        identity := identity || jsonb_build_array(
+            encode(sha256(payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
+    END IF;
+    RETURN 'invalid:' || encode(sha256(convert_to(identity::text, getdatabaseencoding())), 'hex');
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
+
+-- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a
+-- duplicate. Only a position can show that a claim belongs to a different message. Without one, the claim is looked up
+-- if the caller "wants_answer".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    other text;
+BEGIN
+    SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id
+      AND m.sequence_instance_id IS NOT NULL;
+    IF other <> declared.name THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
+            'A message type belongs to one sequence at most.',
+            'Give each sequence its own type names, or declare streams without types.');
+    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared))
+        OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id)
+    THEN
+        RETURN false;
+    ELSIF message.position >= 1 THEN
+        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid
+-- message does so unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be
+-- stored in its context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, intent text,
+    OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_declared boolean;
+    substitute  text;
+BEGIN
+    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label);
+    stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
+    -- An operator has retried it.
+    IF stored IS NULL AND @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN
+        claim_names := claim_names[1] || array_remove(ARRAY[consumer], claim_names[1]);
+        stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
+    END IF;
+    is_new := stored IS NULL;
+    IF NOT is_new THEN
+        RETURN;
+    ELSIF context IS NOT NULL AND declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+    END IF;
+    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
+
+    BEGIN
+        has_key := false;
+        IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE
+            OR NOT @extschema@._inbox_is_valid_key(consumer, context)
+        THEN
+            PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id);
+            PERFORM @extschema@._inbox_check_text('context', context, 1024);
+        END IF;
+        is_new := context IS NULL
+            OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
+        has_key := true;
+        IF is_new AND NOT is_declared THEN
+            PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
+        ELSIF is_new AND context IS NOT NULL THEN
+            message.position := @extschema@._inbox_given_position(declared, message.position);
+        END IF;
+        IF is_new AND intent = 'fail' THEN
+            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
+        END IF;
+    EXCEPTION
+        WHEN data_exception OR undefined_object THEN
+            substitute := @extschema@._inbox_substitute_id(context, message, payload);
+            stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
+            is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
+            IF is_new AND intent <> 'fail' THEN
+                RAISE;
+            END IF;
+            problem := SQLERRM;
+    END;
+END $$;
+
+-- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
+-- index sees it. The probe is rolled back, so its instance need not exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        BEGIN
+            INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+            VALUES (@extschema@._inbox_type_of(name), key, CASE
+                WHEN @extschema@._inbox_is_stream_name(name) THEN -1 END, 'FAILED')
+            ON CONFLICT DO NOTHING;
+            RAISE foreign_key_violation;
+        EXCEPTION
+            WHEN foreign_key_violation THEN NULL;
+        END;
+    END LOOP;
+END $$;
+
+-- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if
+-- another transaction has stored it while the caller waited. "home" is NULL for a message without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
+    home @extschema@.sequence_type, consumer text, claim_names text[], key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_claimed_as(claim_names[2:], key)
+        OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL
+    THEN
+        PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
+        RETURN false;
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Claims a new message without deciding on its order. Returns false for a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
+    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_insert_claim(home, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
+        AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key);
+END $$;
+
+-- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process,
+-- "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to
+-- the caller.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
+    claim_names text[], intent text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    verdict  record;
+BEGIN
+    IF intent <> 'take' THEN
+        instance := @extschema@._inbox_open_line(
+            declared, @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context)));
+    END IF;
+    verdict := @extschema@._inbox_admit(
+        declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
+    IF verdict.decision = 'duplicate'
+        OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id)
+    THEN
+        IF verdict.decision = 'duplicate' AND intent <> 'fail' THEN
+            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);  -- raises an error if it is none
+        END IF;
+        PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty
+        RETURN 'duplicate';
+    ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
+        PERFORM @extschema@._inbox_accept(
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
+            verdict.rejected_because, intent = 'take');
+    END IF;
+    RETURN verdict.decision;
+END $$;
+
+-- Claims a stored message if it is of this context, due, and first in line. Also returns what _inbox_open_message()
+-- returns.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
+    stored bigint, context text,
+    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
+    OUT message @extschema@.sequenced_message)
+LANGUAGE plpgsql AS $$
+DECLARE
+    opened record := @extschema@._inbox_open_message(stored);
+    head   bigint;
+BEGIN
+    declared := opened.declared;
+    instance := opened.instance;
+    message := opened.message;
+    is_claimed := false;
+    IF (message.next_attempt_at <= clock_timestamp()) IS NOT TRUE
+        OR coalesce(instance.context_id, message.invalid ->> 'context') IS DISTINCT FROM context
+    THEN
+        RETURN;
+    ELSIF instance.id IS NOT NULL THEN
+        IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+            instance := @extschema@._inbox_catch_up(declared, instance);
+        END IF;
+        SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
+        is_claimed := head IS NOT DISTINCT FROM stored;
+        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
+        IF NOT is_claimed AND message.leased_until IS NOT NULL
+            AND (message.leased_alone
+                OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
+        THEN
+            PERFORM @extschema@._inbox_clear_leases(instance.id);
+        END IF;
+    ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
+        -- It may have failed again while this waited for the claim.
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        is_claimed := (message.next_attempt_at <= clock_timestamp()) IS TRUE;
+        IF NOT is_claimed THEN
+            PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
+        END IF;
+    END IF;
+END $$;
+-- inbox_take() and inbox_put(). poll.sql redelivers what they store.
+
+-- Counts decisions as inbox_claim() and inbox_receive() do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(
+    is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE
+        WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
+        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate'
+            ELSE 'claimed' END, messages);
+END $$;
+
+-- Takes a message as a poll usually returns it: the head of a context with nothing FAILED or INCOMING, which sort
+-- before READY. Returns false in all other cases. _inbox_take() would have the same result, with twice the statements.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
+    declared @extschema@.sequence_type, context text, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    first    record;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
+    RETURNING i.* INTO instance;
+    SELECT m.id, m.state = 'READY' AND m.message_type = type AND m.idempotence_id = key AS is_head INTO first
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id
+    ORDER BY m.state, m.position, m.created_at LIMIT 1;
+    RETURN CASE WHEN first.is_head
+        THEN (@extschema@._inbox_hand_out(declared, instance, first.id, false)).id END IS NOT NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'take');
+    turn     record;
+    decision text := 'duplicate';
+BEGIN
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed THEN
+            RETURN (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL;
+        END IF;
+    ELSIF screened.is_new AND context IS NULL THEN
+        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, message.idempotence_id) THEN
+            PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+            decision := 'process';
+        END IF;
+    ELSIF screened.is_new THEN
+        decision := @extschema@._inbox_admit_delivery(
+            declared, context, message, payload, screened.claim_names, 'take');
+    END IF;
+    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN decision = 'process';
+END $$;
+
+-- inbox_take() without its defaults. The library calls this for all that it does not do itself.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
+    consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
+    headers jsonb, payload_text text)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    key_type text := @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type);
+BEGIN
+    IF context IS NOT NULL AND @extschema@._inbox_is_stored(key_type, id)
+        AND @extschema@._inbox_take_head(declared, context, key_type, id)
+    THEN
+        RETURN @extschema@._inbox_guard_commit(true);
+    END IF;
+    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
+        declared, consumer, context,
+        @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers),
+        bytes));
+END $$;
+
+-- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the
+-- next transaction that has the lock gives it its place. Only the resend of a failed message waits, because it already
+-- has a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'put');
+    busy     bigint;
+    decision text := 'duplicate';
+BEGIN
+    IF screened.is_new AND context IS NOT NULL
+        AND NOT @extschema@._inbox_is_stored(message.message_type, message.idempotence_id)
+    THEN
+        busy := @extschema@._inbox_busy_instance(consumer, context);
+    END IF;
+    IF screened.is_new AND (context IS NULL OR busy IS NOT NULL) THEN
+        IF @extschema@._inbox_claim_delivery(
+            CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id)
+        THEN
+            message.sequence_instance_id := busy;
+            message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
+            PERFORM @extschema@._inbox_store_message(message, payload);
+            decision := 'buffered';
+        END IF;
+    ELSIF screened.is_new THEN
+        decision := replace(
+            @extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'put'),
+            'process', 'buffered');
+    END IF;
+    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN decision <> 'duplicate';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+BEGIN
+    RETURN @extschema@._inbox_put(
+        declared, consumer, context,
+        @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers),
+        bytes);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'stores a message for workers that call inbox_poll(); false: it is a duplicate';
+-- Recording failures: retries with backoff, and dead letters.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_count('max_attempts', max_attempts);
+    PERFORM @extschema@._inbox_check_text('backoff', backoff::text, 1000);
+    PERFORM @extschema@._inbox_check_delay('backoff', backoff);
+END $$;
+
+-- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter
+-- keeps messages that have failed together from being retried together. It only adds time, because a caller may need
+-- the whole backoff.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval)
+RETURNS interval
+LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
+    make_interval(secs => greatest(
+        extract(epoch FROM backoff),
+        least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
+END;
+
+-- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of
+-- the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
+    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
+    error text, max_attempts integer, backoff interval, is_conflict boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    known @extschema@.sequenced_message := @extschema@._inbox_find_message(
+        message.message_type, message.idempotence_id, instance.id IS NULL);
+    delay interval := CASE
+        WHEN is_conflict THEN least(backoff, '100 ms') * random()
+        ELSE @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
+    END;
+BEGIN
+    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(
+        home, instance, message, payload, known, error, delay,
+        coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
+    RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
+END $$;
+
+-- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
+-- a plain message, which holds nothing back, if need be with a substitute id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea,
+    claim_names text[], has_key boolean, problem text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    home     @extschema@.sequence_type;
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
+    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(payload), 0)::bigint
+        + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456,
+        'bytes');
+    message.invalid := jsonb_build_object(
+        'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
+    IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id)
+        AND NOT @extschema@._inbox_is_valid_key(consumer, context)
+    THEN
+        message.message_type := consumer;
+        claim_names := consumer || array_remove(claim_names, consumer);
+    ELSIF NOT has_key THEN
+        message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
+        message.message_type := consumer;
+        claim_names := ARRAY[consumer];
+    ELSIF context IS NOT NULL THEN
+        home := declared;
+        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
+        message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
+    END IF;
+    IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
+        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, problem, 1, '0', false);
+    END IF;
+    RETURN 'ignored';
+END $$;
+
+-- It takes the steps of inbox_take(), so only a message that could run now can fail. One that has to wait is stored.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes       bytea := @extschema@._inbox_payload(payload, payload_text);
+    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer, id, context, bytes, type, position, message_key, headers);
+    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
+    is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
+    turn        record;
+    decision    text;
+    stored      @extschema@.sequenced_message;
+BEGIN
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed THEN
+            stored := @extschema@._inbox_without_content(turn.message);
+            IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
+                stored.is_tombstone := message.is_tombstone;
+            ELSE
+                bytes := NULL;
+            END IF;
+            RETURN @extschema@._inbox_fail_claimed(
+                turn.declared, turn.instance, stored, bytes, error, max_attempts, backoff, is_conflict);
+        END IF;
+    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
+        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
+            RETURN @extschema@._inbox_fail_claimed(
+                NULL, NULL, message, bytes, error, max_attempts, backoff, is_conflict);
+        END IF;
+    ELSIF screened.is_new AND screened.problem IS NULL THEN
+        decision := @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail');
+        IF decision = 'process' THEN
+            RETURN @extschema@._inbox_fail_claimed(
+                declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts,
+                backoff, is_conflict);
+        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
+            screened := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
+        END IF;
+    END IF;
+    IF screened.is_new AND screened.problem IS NOT NULL THEN
+        RETURN @extschema@._inbox_keep_invalid(
+            declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
+    END IF;
+    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
+    IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL
+        AND screened.stored IS NULL
+    THEN
+        PERFORM @extschema@._inbox_raise_processed_here(id);
+    END IF;
+    RETURN 'ignored';
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'stores a message whose transaction has failed: retry, dead_letter, or ignored if it is processed or could not '
+    'run now';
+-- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
+
+-- Checks that an array has one element for each id, unless it is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF cardinality(given) <> size OR array_ndims(given) > 1 OR array_lower(given, 1) <> 1 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must have one element for each id', argument),
+            format('There are %s ids, and its dimensions are %s.', size, coalesce(array_dims(given), 'empty')),
+            'Pass one-dimensional arrays of the same length.');
+    END IF;
+    RETURN true;
+END $$;
+
+-- Returns the size of a batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
+    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[],
+    headers jsonb[])
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    size integer := cardinality(ids);
+BEGIN
+    PERFORM @extschema@._inbox_check_text('ids', size::text, 20);
+    PERFORM @extschema@._inbox_check_batch_size('ids', size);
+    PERFORM @extschema@._inbox_check_parallel('ids', ids, size);
+    PERFORM @extschema@._inbox_check_parallel('contexts', contexts, size);
+    PERFORM @extschema@._inbox_check_parallel('types', types, size);
+    PERFORM @extschema@._inbox_check_parallel('positions', positions, size);
+    PERFORM @extschema@._inbox_check_parallel('payloads', payloads, size);
+    PERFORM @extschema@._inbox_check_parallel('message_keys', message_keys, size);
+    PERFORM @extschema@._inbox_check_parallel('headers', headers, size);
+    RETURN size;
+END $$;
+
+-- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer
+-- has no order to keep, so the first of several copies counts, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
+    payloads bytea[], message_keys bytea[], headers jsonb[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    positioned  boolean := @extschema@._inbox_has_positions(declared);
+    known_types text[] := ARRAY(
+        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type)
+        WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
+BEGIN
+    RETURN ARRAY(
+        SELECT u.n
+        FROM (
+            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
+            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
+            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
+        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
+          AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]),
+              octet_length(headers[u.n]::text)) <= 1048576
+          AND CASE
+              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+                  AND (NOT positioned OR positions[u.n] BETWEEN 1 AND 9223372036854775806)
+          END);
+END $$;
+
+-- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored
+-- message, which affects the other messages of both contexts. The batch must then run as single calls, in the given
+-- order.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(
+    types text[], keys text[], contexts text[], ns integer[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM unnest(ns) AS n
+        WHERE contexts[n] IS NOT NULL AND (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n]
+              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+                  <> contexts[n]
+            LIMIT 1));
+END $$;
+
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
+-- context, each message stands alone. "unknown" are all new messages. It runs before anything is locked, so the next
+-- steps check again what they rely on.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
+    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
+    all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    records          bigint[];
+    unstored         integer[];
+    claimed          boolean[];
+    i                integer;
+BEGIN
+    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
+    IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
+        SELECT FROM unnest(all_ns) AS n
+        WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
+    THEN
+        stored := all_ns;
+        RETURN;
+    END IF;
+    records := ARRAY(
+        SELECT (SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        FROM unnest(all_ns) AS n);
+    unstored := array_positions(records, NULL);
+    IF cardinality(ordinary) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
+    END IF;
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
+    unknown := array_positions(claimed, false);
+    IF unknown = all_ns THEN
+        fresh := all_ns;
+        RETURN;
+    ELSIF @extschema@._inbox_any_changes_context(
+        types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL))
+    THEN
+        RETURN;
+    END IF;
+    FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
+        records[i] := NULL;
+    END LOOP;
+    SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
+        array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
+    INTO stored, fresh, duplicates
+    FROM (
+        SELECT n, bool_and(records[n] IS NOT NULL) OVER w AS all_stored,
+            bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
+        FROM unnest(all_ns) AS n
+        WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
+END $$;
+
+-- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
+-- NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
+    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
+    positions bigint[],
+    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
+    OUT instances bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    ordinary integer[];
+    kinds    record;
+    plan     record;
+    i        integer;
+BEGIN
+    results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN;
+    END IF;
+    ordinary := @extschema@._inbox_ordinary_messages(
+        declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
+    instances := CASE
+        WHEN declared.name IS NULL THEN NULL
+        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
+        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
+    END;
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RETURN;
+    END IF;
+
+    IF kinds.fresh IS NOT NULL THEN
+        plan := @extschema@._inbox_plan_batch(
+            declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+        IF plan.ns IS NOT NULL
+            AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states)
+        THEN
+            PERFORM @extschema@._inbox_accept_batch(
+                declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states,
+                plan.places);
+            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state
+                WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
+            FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
+            FOREACH i IN ARRAY plan.ns LOOP
+                results[i] := true;
+            END LOOP;
+            FOREACH i IN ARRAY CASE intent WHEN 'take' THEN array_positions(plan.states, 'WAITING') ELSE '{}' END LOOP
+                results[plan.ns[i]] := false;
+            END LOOP;
+        END IF;
+    END IF;
+    IF kinds.duplicates IS NOT NULL THEN
+        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*))
+        FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
+        FOREACH i IN ARRAY kinds.duplicates LOOP
+            results[i] := false;
+        END LOOP;
+    END IF;
+    IF kinds.stored IS NOT NULL AND intent = 'take' THEN
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
+            results[i] := true;
+        END LOOP;
+    END IF;
+END $$;
+
+-- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts,
+-- the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(
+    results boolean[], types text[], keys text[], contexts text[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rest integer[] := array_positions(results, NULL);
+BEGIN
+    IF cardinality(rest) < 2 THEN
+        RETURN rest;
+    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1)
+        OR @extschema@._inbox_any_changes_context(types, keys, contexts, rest)
+    THEN
+        RETURN rest;
+    END IF;
+    RETURN ARRAY(
+        SELECT n FROM unnest(rest) AS n
+        ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
+    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    message_keys bytea[], headers jsonb[], payload_texts text[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    size       integer := @extschema@._inbox_check_batch(
+        ids, contexts, labels, positions, payloads, message_keys, headers);
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
+        FROM generate_series(1, size) AS n);
+    aliases    text[];
+    results    boolean[];
+    message    @extschema@.sequenced_message;
+    i          integer;
+BEGIN
+    IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
+        payloads := ARRAY(
+            SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
+    ELSIF payloads IS NULL THEN
+        PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
+    END IF;
+    -- Any context will do, if the consumer has contexts.
+    aliases := ARRAY(
+        SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
+        FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
+    results := (@extschema@._inbox_run_batch(
+        declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
+        message := @extschema@._inbox_delivery(
+            declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
+        results[i] := CASE intent
+            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
+            ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
+        END;
+    END LOOP;
+    RETURN results;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
+    payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    results boolean[] := @extschema@._inbox_deliver_batch(
+        'take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+BEGIN
+    PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
+    RETURN results;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_take_batch IS
+    'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
+    payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+BEGIN
+    RETURN @extschema@._inbox_deliver_batch(
+        'put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
+    'does inbox_put() for many messages; returns one value for each id, in the same order';
+-- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
+-- decides who runs a message. The "head" of a context is its first READY message, and a context is leased as long as
+-- its head is.
+
+-- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF consumers IS NOT NULL THEN
+        RETURN ARRAY(
+            SELECT unnest(consumers)
+            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+            -- Forced, although their type is not declared.
+            UNION SELECT m.message_type FROM @extschema@.sequenced_message m
+                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
+                  AND (m.next_attempt_at IS NULL) < true);
+    END IF;
+    RETURN ARRAY(
+        WITH RECURSIVE type (name) AS (
+            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
+                ORDER BY 1, m.next_attempt_at LIMIT 1)
+            UNION ALL
+            SELECT (
+                SELECT m.message_type FROM @extschema@.sequenced_message m
+                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
+            FROM type t WHERE t.name IS NOT NULL)
+        SELECT t.name FROM type t);
+END $$;
+
+-- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has
+-- seen.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
+    consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],
+    OUT messages bigint[], OUT instances bigint[], OUT undecided bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    border timestamptz := now - @extschema@._inbox_backdating() / 2;
+BEGIN
+    IF contexts IS NOT NULL THEN
+        SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
+        INTO messages, instances, undecided
+        FROM (
+            SELECT m.id, i.id AS instance, m.state
+            FROM unnest(contexts) AS c (context)
+            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o
+                WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
+            CROSS JOIN LATERAL (
+                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
+                FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY')
+                  AND (o.next_attempt_at <= now) IS TRUE
+                LIMIT 1) AS m
+            WHERE i.id <> ALL (seen_instances)
+            ORDER BY m.due LIMIT at_most) AS d;
+        RETURN;
+    END IF;
+
+    -- The index has two sorted ranges for each type: the backdated messages, and the retries.
+    SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
+    INTO messages, instances, undecided
+    FROM (
+        SELECT m.id, m.instance, m.state
+        FROM unnest(types) AS t (name)
+        CROSS JOIN (VALUES ('-infinity', border), (border, now)) AS r (after, until)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance, o.state,
+                @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
+            FROM @extschema@.sequenced_message o
+            WHERE o.message_type = t.name AND o.next_attempt_at > r.after AND o.next_attempt_at <= r.until
+              AND CASE
+                  WHEN o.leased_until > now THEN false
+                  WHEN o.sequence_instance_id IS NULL THEN t.name = consumer AND o.id <> ALL (seen_messages)
+                  ELSE o.sequence_instance_id <> ALL (seen_instances)
+                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id)
+                          = consumer
+              END
+            ORDER BY o.next_attempt_at LIMIT at_most) AS m
+        ORDER BY m.due, m.id LIMIT at_most) AS d;
+END $$;
+
+-- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has
+-- locked, and so never finds a message whose handler is running. It also skips the messages "except_for", with their
+-- contexts. "expired" are the heads that had a lease.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
+    OUT heads bigint[], OUT expired bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now            timestamptz;
+    types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
+    seen_messages  bigint[] := except_for;
+    seen_instances bigint[] := '{}';
+    wanted         integer := at_most;
+    due            record;
+    locked         bigint[];
+    instance       bigint;
+    candidates     bigint[];
+BEGIN
+    heads := '{}';
+    IF except_for <> '{}' THEN
+        seen_instances := array_remove(
+            ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)),
+            NULL);
+    END IF;
+    WHILE wanted > 0 LOOP
+        due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
+        EXIT WHEN due.messages IS NULL;
+        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances)
+            FOR NO KEY UPDATE SKIP LOCKED);
+        FOREACH instance IN ARRAY locked LOOP
+            CONTINUE WHEN array_position(due.undecided, instance) IS NULL;
+            PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
+        END LOOP;
+        candidates := ARRAY(
+            SELECT CASE
+                WHEN d.instance IS NULL THEN d.id
+                ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance)
+            END
+            FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
+            WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
+        now := clock_timestamp();
+        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL)
+        INTO heads, expired
+        FROM (
+            SELECT m.id, m.leased_until FROM @extschema@.sequenced_message m
+            WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
+            ORDER BY array_position(candidates, m.id)
+            FOR UPDATE SKIP LOCKED) AS h;
+        EXIT WHEN cardinality(due.messages) < wanted;
+        wanted := at_most - cardinality(heads);
+        seen_messages := seen_messages || due.messages;
+        seen_instances := seen_instances || array_remove(due.instances, NULL);
+    END LOOP;
+END $$;
+
+-- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a
+-- "suspect", to be delivered alone. If that lease expires too, it has failed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
+    max_attempts integer, backoff interval,
+    OUT heads bigint[], OUT suspect bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    locked  record;
+    expired @extschema@.sequenced_message;
+BEGIN
+    LOOP
+        locked := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
+        heads := locked.heads;
+        EXIT WHEN locked.expired IS NULL;
+        FOR expired IN
+            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired)
+            ORDER BY array_position(locked.expired, m.id)
+        LOOP
+            IF expired.leased_alone THEN
+                PERFORM @extschema@._inbox_fail_claimed(
+                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END,
+                    @extschema@._inbox_lock_instance(expired.sequence_instance_id),
+                    @extschema@._inbox_without_content(expired), NULL,
+                    'the lease expired: the consumer crashed while it handled the message, or never took it',
+                    max_attempts, backoff, false);
+                heads := array_remove(heads, expired.id);
+            ELSE
+                suspect := coalesce(suspect, expired.id);
+            END IF;
+        END LOOP;
+        EXIT WHEN heads <> '{}';     -- an empty result must mean that nothing is due
+    END LOOP;
+END $$;
+
+-- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting
+-- ones at the next positions. Returns the READY messages in order, how many waiting "followers" each has, and the
+-- "last_followers".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(
+    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[],
+    OUT total integer)
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    IF at_most = 0 THEN
+        ready := heads;
+        total := cardinality(heads);
+        followers := array_fill(0, ARRAY[total]);
+        RETURN;
+    END IF;
+    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]),
+        sum(1 + cardinality(waiting.ids))
+    INTO ready, followers, last_followers, total
+    FROM unnest(heads) AS h (id)
+    CROSS JOIN LATERAL (
+        SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
+            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l
+            WHERE l.id = o.sequence_instance_id) AS is_in_turn
+        FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m
+    CROSS JOIN LATERAL (
+        SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END AS ids FROM (
+            SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
+            ORDER BY o.position, o.created_at LIMIT at_most) AS r) AS others
+    CROSS JOIN LATERAL (
+        SELECT ARRAY(
+            SELECT w.id FROM (
+                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+                FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
+                ORDER BY o.position LIMIT at_most) AS w
+            WHERE w.after = m.position AND m.is_in_turn AND others.ids IS NULL) AS ids
+        OFFSET 0) AS waiting
+    CROSS JOIN unnest(h.id || others.ids) AS r (id);
+END $$;
+
+-- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few
+-- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
+-- one fills up with as many contexts as it takes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
+    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
+    lease interval,
+    max_attempts integer, backoff interval, OUT ready bigint[], OUT followers integer[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
+    wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
+    room    integer := at_most;
+    due     record;
+    runs    record;
+    until   timestamptz;
+BEGIN
+    ready := '{}';
+    FOR round IN 1 .. 2 LOOP
+        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, ready, max_attempts, backoff);
+        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND ready <> '{}';
+        IF due.suspect IS NULL THEN
+            runs := @extschema@._inbox_with_successors(due.heads, least(room / cardinality(due.heads), longest) - 1);
+        ELSE
+            runs := @extschema@._inbox_with_successors(ARRAY[due.suspect], 0);
+        END IF;
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL
+        WHERE m.id = ANY (runs.ready || runs.last_followers);     -- see _inbox_run_end
+        ready := ready || runs.ready;
+        followers := followers || runs.followers;
+        room := room - runs.total;
+        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR room = 0;
+        wanted := room;
+    END LOOP;
+END $$;
+
+-- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+BEGIN
+    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
+    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
+EXCEPTION
+    WHEN data_exception THEN
+        RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(
+    consumer text, max_messages integer DEFAULT 100, lease interval DEFAULT '30 seconds',
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
+    contexts text[] DEFAULT NULL, max_per_context integer DEFAULT NULL)
+RETURNS TABLE (
+    id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb,
+    payload_text text,
+    attempts integer, alone boolean, message_id bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
+    positioned boolean := @extschema@._inbox_has_positions(declared);
+    leased     record;
+BEGIN
+    PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
+    PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
+    PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
+    PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
+    PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
+    PERFORM @extschema@._inbox_check_delay('lease', lease);
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    leased := @extschema@._inbox_lease(
+        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    RETURN QUERY
+        SELECT m.idempotence_id, coalesce(run.context, m.invalid ->> 'context'),
+            m.payload, coalesce(
+                m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
+            coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
+            m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
+        FROM unnest(leased.ready, leased.followers) WITH ORDINALITY AS r (id, followers, n)
+        CROSS JOIN LATERAL (
+            SELECT o.sequence_instance_id AS instance, (
+                SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
+            FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS run
+        CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id
+            UNION ALL (
+                SELECT o.* FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
+                ORDER BY o.position LIMIT r.followers)) AS m
+        ORDER BY r.n, m.position;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_poll IS
+    'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
 -- Claiming messages, without regard to their order.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
@@ -4930,8 +6785,10 @@ COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
-        PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
+    THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+        PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
     END IF;
     IF @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
@@ -4940,16 +6797,20 @@ BEGIN
     RETURN false;
 END $$;
 
--- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before claims: if a failure
--- is recorded while this waits for the claim, the block gives the claim back, and this begins again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(declared @extschema@.sequence_type, type text, key text, instance bigint) RETURNS boolean
+-- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before
+-- claims: if a failure is recorded while this waits for the claim, the block gives the claim back, and this begins
+-- again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(
+    declared @extschema@.sequence_type, type text, key text, instance bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
 BEGIN
     LOOP
         BEGIN
-            old := (@extschema@._inbox_lock_instance((@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
+            old := (@extschema@._inbox_lock_instance(
+                (@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
             IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance, 'claimed') THEN
                 RETURN false;
             END IF;
@@ -4959,13 +6820,15 @@ BEGIN
             WHEN SQLSTATE 'IB001' THEN NULL;
         END;
     END LOOP;
-    PERFORM @extschema@._inbox_resolve_failure(type, key, instance), @extschema@._inbox_message_has_passed(old);
+    PERFORM @extschema@._inbox_resolve_failure(type, key, instance);
+    PERFORM @extschema@._inbox_message_has_passed(old);
     RETURN true;
 END $$;
 
 -- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
 -- for a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(message_type text, idempotence_id text, sequence_instance_id bigint)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -4981,7 +6844,8 @@ BEGIN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
     END IF;
     PERFORM @extschema@._inbox_lock_declarations();
-    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));     -- the type decides where the claim lives
+    -- The type decides where the claim lives.
+    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
     IF @extschema@._inbox_has_line(declared) THEN
         RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
@@ -5029,7 +6893,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
     PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
     IF jsonb_typeof(attributes) <> 'object' THEN
         PERFORM @extschema@._inbox_raise_invalid(
@@ -5044,16 +6909,21 @@ COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer), @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
-    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY'
+        OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id)
+    THEN
         RETURN false;
-    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN     -- it was put in the meantime
+    -- It was put in the meantime.
+    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN
         PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
         RETURN false;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
-    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL AND m.state = 'SKIPPED';
+    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL
+      AND m.state = 'SKIPPED';
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
@@ -5061,7 +6931,8 @@ COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
 -- Receiving the messages of declared sequences. Each edition has its own inbox_receive(), which calls _inbox_receive().
 
 -- Returns the declaration of a message type, and checks the arguments of inbox_receive().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text) RETURNS @extschema@.sequence_type
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text)
+RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 DECLARE
     declared @extschema@.sequence_type;
@@ -5071,8 +6942,10 @@ BEGIN
         PERFORM @extschema@._inbox_check_key('message_type', type, 'idempotence_id', key);
     END IF;
     SELECT s.* INTO declared
-    FROM @extschema@.sequence_type s WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
-    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN     -- the usual case needs one query less
+    FROM @extschema@.sequence_type s
+    WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
+    -- The usual case needs one query less.
+    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN
         declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
     END IF;
     IF declared.name IS NULL THEN
@@ -5107,7 +6980,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers);
+    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
+        message_type, idempotence_id, position, message_key, headers);
     declared @extschema@.sequence_type;
     verdict  record;
     accepted record;
@@ -5115,7 +6989,8 @@ BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
         SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
-        FROM @extschema@._inbox_receive_nowait(message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+        FROM @extschema@._inbox_receive_nowait(
+            message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
         RETURN;
     END IF;
     declared := @extschema@._inbox_declaration_for(message_type, idempotence_id, context_id);
@@ -5125,12 +7000,15 @@ BEGIN
         RETURN;
     END IF;
 
-    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id, @extschema@._inbox_given_position(declared, position), true);
+    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id,
+        @extschema@._inbox_given_position(declared, position), true);
     IF verdict.decision = 'duplicate' THEN
-        SELECT d.* INTO sequence_instance_id, message_id, reason, released FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
+        SELECT d.* INTO sequence_instance_id, message_id, reason, released
+        FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
         accepted := @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, true);
+            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
+            verdict.rejected_because, true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
         message_id := accepted.stored;
@@ -5138,10 +7016,47 @@ BEGIN
     END IF;
     decision := @extschema@._inbox_count('sequence', message_type, verdict.decision);
 END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
+    message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
+    message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
+RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+DECLARE
+    size      integer := @extschema@._inbox_check_batch(
+        idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
+    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances bigint[];
+    sequences text[];
+    rest      integer[];
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
+        FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
+    IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        SELECT b.results, b.instances INTO results, instances
+        FROM @extschema@._inbox_run_batch(
+            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids,
+            positions, NULL, NULL, NULL, NULL) AS b;
+    END IF;
+    rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
+    RETURN QUERY
+        SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
+        FROM (
+            SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
+                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n],
+                positions[n]) AS r
+            UNION ALL
+            SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
+        ORDER BY a.n;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS
+    'does inbox_receive() for many messages; returns one row for each id, in the same order';
 -- Handing out stored messages, one for each transaction.
 
 -- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -5170,31 +7085,11 @@ BEGIN
     RETURN @extschema@._inbox_hand_out(NULL, NULL, message.id, true);
 END $$;
 
--- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF consumers IS NOT NULL THEN
-        RETURN ARRAY(
-            SELECT unnest(consumers)
-            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-            UNION SELECT m.message_type FROM @extschema@.sequenced_message m     -- forced, although their type is not declared
-                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL AND (m.next_attempt_at IS NULL) < true);
-    END IF;
-    RETURN ARRAY(
-        WITH RECURSIVE type (name) AS (
-            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL ORDER BY 1, m.next_attempt_at LIMIT 1)
-            UNION ALL
-            SELECT (
-                SELECT m.message_type FROM @extschema@.sequenced_message m
-                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
-            FROM type t WHERE t.name IS NOT NULL)
-        SELECT t.name FROM type t);
-END $$;
-
--- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction. If there is
--- nothing to hand out, the block is rolled back, so that no lock remains while the message of another instance is processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint) RETURNS @extschema@.sequenced_message
+-- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction.
+-- If there is nothing to hand out, the block is rolled back, so that no lock remains while the message of another
+-- instance is processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint)
+RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     message     @extschema@.sequenced_message;
@@ -5257,11 +7152,13 @@ BEGIN
         seen := seen || candidate.instance;
     END LOOP;
 
-    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead letters.
+    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead
+    -- letters.
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (undecided) FOR NO KEY UPDATE SKIP LOCKED
     LOOP
-        PERFORM @extschema@._inbox_catch_up(@extschema@._inbox_declaration(instance.name), @extschema@._inbox_lock_instance(instance.id));
+        PERFORM @extschema@._inbox_catch_up(
+            @extschema@._inbox_declaration(instance.name), @extschema@._inbox_lock_instance(instance.id));
     END LOOP;
     RETURN NULL;
 END $$;
@@ -5282,7 +7179,9 @@ BEGIN
     IF instance IS NULL THEN
         message := @extschema@._inbox_sweep(consumers);
         SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
-    ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED') OR @extschema@._inbox_stores(instance, 'INCOMING') THEN
+    ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')
+        OR @extschema@._inbox_stores(instance, 'INCOMING')
+    THEN
         home := @extschema@._inbox_lock_instance(instance);
         IF NOT home.name = ANY (consumers) THEN
             RETURN;
@@ -5292,7 +7191,8 @@ BEGIN
 
     IF message.id IS NOT NULL THEN
         -- Tells inbox_fail_message() until the transaction ends, or goes back to an earlier savepoint.
-        PERFORM set_config('inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
+        PERFORM set_config(
+            'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
         RETURN QUERY SELECT
             message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
             message.position, message.attempts, message.payload, message.message_key, message.headers,
@@ -5314,14 +7214,17 @@ DECLARE
     declared @extschema@.sequence_type;
     instance @extschema@.sequence_instance;
 BEGIN
-    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id),
-        @extschema@._inbox_check_delay('retry_after', retry_after), @extschema@._inbox_check_content(payload, message_key, headers);
+    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    PERFORM @extschema@._inbox_check_content(payload, message_key, headers);
     IF sequence_instance_id IS NULL THEN
-        PERFORM @extschema@._inbox_check_consumer(message_type), @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
+        PERFORM @extschema@._inbox_check_consumer(message_type);
+        PERFORM @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
         -- A message from inbox_put() belongs to whoever has locked its record.
         IF (@extschema@._inbox_find_message(message_type, idempotence_id, true)).state = 'READY' THEN
             PERFORM FROM @extschema@.sequenced_message m
-            WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id AND m.sequence_instance_id IS NULL FOR UPDATE;
+            WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id
+              AND m.sequence_instance_id IS NULL FOR UPDATE;
             IF NOT FOUND THEN
                 RETURN false;
             END IF;
@@ -5332,17 +7235,21 @@ BEGIN
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
         IF @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(message_type, idempotence_id, instance.name, instance.context_id);
+            PERFORM @extschema@._inbox_lock_old_instance(
+                message_type, idempotence_id, instance.name, instance.context_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;
     RETURN @extschema@._inbox_fail(
-        declared, instance, @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error, retry_after);
+        declared, instance,
+        @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error,
+        retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
+    message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -5350,599 +7257,19 @@ DECLARE
     message @extschema@.sequenced_message := opened.message;
 BEGIN
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
-    IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ',')) THEN
+    IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ','))
+    THEN
         PERFORM @extschema@._inbox_raise_processed_here(message_id::text);
     END IF;
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
-        AND @extschema@._inbox_fail(opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
+        AND @extschema@._inbox_fail(
+            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';
--- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
---
--- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor, and so does a
--- rollback. It therefore never outlives its transaction, and it writes nothing.
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_not_done() RETURNS integer
-LANGUAGE plpgsql AS $$
-BEGIN
-    RAISE invalid_transaction_termination USING
-        MESSAGE = 'cannot commit after inbox_take() without inbox_done()',
-        DETAIL = 'The message would count as processed before its handler has finished.',
-        HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Turn autocommit off, and do not commit in the handler.';
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
-END $$;
-
--- Returns its argument.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF is_taken AND (current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' OR NOT @extschema@._inbox_is_guarded()) THEN
-        EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD FOR SELECT @extschema@._inbox_raise_not_done()';
-    END IF;
-    PERFORM set_config('inbox.take_was_called', 'on', true);
-    RETURN is_taken;
-END $$;
-
--- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    guard refcursor := 'inbox_commit_guard';
-BEGIN
-    CLOSE guard;
-EXCEPTION
-    WHEN invalid_cursor_name THEN     -- nothing was taken
-        IF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
-            RAISE invalid_transaction_termination USING
-                MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
-                DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
-                HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. Do not commit or roll back in the handler.';
-        END IF;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_done IS 'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
--- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its key, look for
--- a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
-
--- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by a producer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
-LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
-LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
-LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
-    encoded bytea;
-BEGIN
-    IF payload_text IS NULL THEN
-        RETURN bytes;
-    END IF;
-    encoded := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
-    IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
-            'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.');
-    ELSIF bytes <> encoded THEN
-        PERFORM @extschema@._inbox_raise_invalid('payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
-    END IF;
-    RETURN coalesce(bytes, encoded);
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer) THEN
-        PERFORM @extschema@._inbox_check_consumer(consumer);
-    END IF;
-    PERFORM @extschema@._inbox_lock_declarations();
-    RETURN @extschema@._inbox_declaration(consumer);
-END $$;
-
--- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text) RETURNS text
-LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
-    declared @extschema@.sequence_type, consumer text, key text, context text, payload bytea, type text, place bigint,
-    message_key bytea, headers jsonb)
-RETURNS @extschema@.sequenced_message
-LANGUAGE plpgsql AS $$
-DECLARE
-    message @extschema@.sequenced_message := @extschema@._inbox_new_message(
-        @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
-        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key, headers);
-BEGIN
-    message.label := type;
-    message.is_tombstone := payload IS NULL;
-    RETURN message;
-END $$;
-
--- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has with or without a
--- context, or had under an earlier declaration.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(declared @extschema@.sequence_type, consumer text, context text, type text) RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    own        text := CASE WHEN context IS NULL THEN consumer ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type)) END;
-    former     record;
-    others     text[];
-BEGIN
-    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = type AND type <> consumer) AS had_type INTO former
-    FROM @extschema@.sequence_former_type f
-    WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
-    IF is_untyped OR former.was_untyped THEN
-        others := ARRAY[consumer, @extschema@._inbox_stream_name(consumer)];
-    END IF;
-    IF former.had_type AND @extschema@._inbox_sequence_of(type) IS NULL THEN
-        others := others || @extschema@._inbox_stream_name(type);
-    END IF;
-    RETURN own || array_remove(others, own);
-END $$;
-
--- Returns the stored message that decides about a delivery. One that inbox_fail() stored without a payload does not: it needs the resend.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_names text[], key text) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    name   text;
-    absent text;
-    stored bigint;
-BEGIN
-    FOREACH name IN ARRAY claim_names LOOP
-        IF @extschema@._inbox_type_of(name) = absent OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key) THEN     -- the usual case, and much cheaper
-            absent := @extschema@._inbox_type_of(name);
-            CONTINUE;
-        END IF;
-        SELECT m.id INTO stored
-        FROM @extschema@.sequenced_message m
-        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
-          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
-          AND consumer = coalesce((SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
-          AND NOT (name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0 AND m.payload IS NULL AND NOT m.is_tombstone);
-        EXIT WHEN FOUND;
-    END LOOP;
-    RETURN stored;
-END $$;
-
--- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(context text, message @extschema@.sequenced_message, payload bytea) RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
-BEGIN
-    IF coalesce(message.idempotence_id, '') = '' THEN
-        identity := identity || jsonb_build_array(
-            encode(sha256(payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
-    END IF;
-    RETURN 'invalid:' || encode(sha256(convert_to(identity::text, getdatabaseencoding())), 'hex');
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
-
--- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a duplicate.
--- Only a position can show that a claim belongs to a different message. Without one, the claim is looked up if the caller "wants_answer".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    other text;
-BEGIN
-    SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id AND m.sequence_instance_id IS NOT NULL;
-    IF other <> declared.name THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
-            'A message type belongs to one sequence at most.', 'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared)) OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id) THEN
-        RETURN false;
-    ELSIF message.position >= 1 THEN
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
-    END IF;
-    RETURN true;
-END $$;
-
--- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid message does so
--- unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be stored in its context.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea, intent text,
-    OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    is_declared boolean;
-    substitute  text;
-BEGIN
-    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label);
-    stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
-    IF stored IS NULL AND @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN     -- an operator has retried it
-        claim_names := claim_names[1] || array_remove(ARRAY[consumer], claim_names[1]);
-        stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
-    END IF;
-    is_new := stored IS NULL;
-    IF NOT is_new THEN
-        RETURN;
-    ELSIF context IS NOT NULL AND declared.name IS NULL THEN
-        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
-    END IF;
-    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
-
-    BEGIN
-        has_key := false;
-        IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE OR NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
-            PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id), @extschema@._inbox_check_text('context', context, 1024);
-        END IF;
-        is_new := context IS NULL OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
-        has_key := true;
-        IF is_new AND NOT is_declared THEN
-            PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
-        ELSIF is_new AND context IS NOT NULL THEN
-            message.position := @extschema@._inbox_given_position(declared, message.position);
-        END IF;
-        IF is_new AND intent = 'fail' THEN
-            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
-        END IF;
-    EXCEPTION
-        WHEN data_exception OR undefined_object THEN
-            substitute := @extschema@._inbox_substitute_id(context, message, payload);
-            stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
-            is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
-            IF is_new AND intent <> 'fail' THEN
-                RAISE;
-            END IF;
-            problem := SQLERRM;
-    END;
-END $$;
-
--- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique index sees it. The probe
--- is rolled back, so its instance need not exist.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    name text;
-BEGIN
-    FOREACH name IN ARRAY claim_names LOOP
-        BEGIN
-            INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-            VALUES (@extschema@._inbox_type_of(name), key, CASE WHEN @extschema@._inbox_is_stream_name(name) THEN -1 END, 'FAILED')
-            ON CONFLICT DO NOTHING;
-            RAISE foreign_key_violation;
-        EXCEPTION
-            WHEN foreign_key_violation THEN NULL;
-        END;
-    END LOOP;
-END $$;
-
--- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if another
--- transaction has stored it while the caller waited. "home" is NULL for a message without a context.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(home @extschema@.sequence_type, consumer text, claim_names text[], key text) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF @extschema@._inbox_is_claimed_as(claim_names[2:], key) OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL THEN
-        PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
-        RETURN false;
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
-    END IF;
-    RETURN true;
-END $$;
-
--- Claims a new message without deciding on its order. Returns false for a duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN @extschema@._inbox_insert_claim(home, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored') AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key);
-END $$;
-
--- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process, "intent" says what
--- happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to the caller.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea, claim_names text[], intent text)
-RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    verdict  record;
-BEGIN
-    IF intent <> 'take' THEN
-        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context)));
-    END IF;
-    verdict := @extschema@._inbox_admit(declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
-    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id) THEN
-        IF verdict.decision = 'duplicate' AND intent <> 'fail' THEN
-            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);     -- raises an error if it is none
-        END IF;
-        PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty
-        RETURN 'duplicate';
-    ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
-        PERFORM @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, intent = 'take');
-    END IF;
-    RETURN verdict.decision;
-END $$;
-
--- Claims a stored message if it is of this context, due, and first in line. Also returns what _inbox_open_message() returns.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
-    stored bigint, context text,
-    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
-LANGUAGE plpgsql AS $$
-DECLARE
-    opened record := @extschema@._inbox_open_message(stored);
-    head   bigint;
-BEGIN
-    declared := opened.declared;
-    instance := opened.instance;
-    message := opened.message;
-    is_claimed := false;
-    IF (message.next_attempt_at <= clock_timestamp()) IS NOT TRUE
-        OR coalesce(instance.context_id, message.invalid ->> 'context') IS DISTINCT FROM context
-    THEN
-        RETURN;
-    ELSIF instance.id IS NOT NULL THEN
-        IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-            instance := @extschema@._inbox_catch_up(declared, instance);
-        END IF;
-        SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
-        is_claimed := head IS NOT DISTINCT FROM stored;
-        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
-        IF NOT is_claimed AND message.leased_until IS NOT NULL
-            AND (message.leased_alone OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
-        THEN
-            PERFORM @extschema@._inbox_clear_leases(instance.id);
-        END IF;
-    ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
-        -- It may have failed again while this waited for the claim.
-        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        is_claimed := (message.next_attempt_at <= clock_timestamp()) IS TRUE;
-        IF NOT is_claimed THEN
-            PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
-        END IF;
-    END IF;
-END $$;
--- The consumer protocol: inbox_take(), inbox_put() and inbox_record_failure(). poll.sql redelivers what they store.
-
--- Counts decisions as inbox_claim() and inbox_receive() do.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(is_plain boolean, type text, decision text, messages bigint DEFAULT 1) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
-        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END, messages);
-END $$;
-
--- Takes a message as a poll usually returns it: the head of a context with nothing FAILED or INCOMING, which sort before READY. Returns
--- false in all other cases. _inbox_take() would have the same result, with twice the statements.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(declared @extschema@.sequence_type, context text, type text, key text) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    first    record;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
-    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
-        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
-        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
-    RETURNING i.* INTO instance;
-    SELECT m.id, m.state = 'READY' AND m.message_type = type AND m.idempotence_id = key AS is_head INTO first
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id ORDER BY m.state, m.position, m.created_at LIMIT 1;
-    RETURN CASE WHEN first.is_head THEN (@extschema@._inbox_hand_out(declared, instance, first.id, false)).id END IS NOT NULL;
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'take');
-    turn     record;
-    decision text := 'duplicate';
-BEGIN
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        IF turn.is_claimed THEN
-            RETURN (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL;
-        END IF;
-    ELSIF screened.is_new AND context IS NULL THEN
-        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, message.idempotence_id) THEN
-            PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
-            decision := 'process';
-        END IF;
-    ELSIF screened.is_new THEN
-        decision := @extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'take');
-    END IF;
-    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
-    RETURN decision = 'process';
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
-DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
-    key_type text := @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type);
-BEGIN
-    IF context IS NOT NULL AND @extschema@._inbox_is_stored(key_type, id) AND @extschema@._inbox_take_head(declared, context, key_type, id) THEN
-        RETURN @extschema@._inbox_guard_commit(true);
-    END IF;
-    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
-        declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes));
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored for later';
-
--- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the next transaction that
--- has the lock gives it its place. Only the resend of a failed message waits, because it already has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_put(declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'put');
-    busy     bigint;
-    decision text := 'duplicate';
-BEGIN
-    IF screened.is_new AND context IS NOT NULL AND NOT @extschema@._inbox_is_stored(message.message_type, message.idempotence_id) THEN
-        busy := @extschema@._inbox_busy_instance(consumer, context);
-    END IF;
-    IF screened.is_new AND (context IS NULL OR busy IS NOT NULL) THEN
-        IF @extschema@._inbox_claim_delivery(CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id) THEN
-            message.sequence_instance_id := busy;
-            message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
-            PERFORM @extschema@._inbox_store_message(message, payload);
-            decision := 'buffered';
-        END IF;
-    ELSIF screened.is_new THEN
-        decision := replace(@extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'put'), 'process', 'buffered');
-    END IF;
-    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
-    RETURN decision <> 'duplicate';
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
-BEGIN
-    RETURN @extschema@._inbox_put(
-        declared, consumer, context, @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers), bytes);
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'stores a message for workers that call inbox_poll(); false: it is a duplicate';
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_count('max_attempts', max_attempts), @extschema@._inbox_check_text('backoff', backoff::text, 1000), @extschema@._inbox_check_delay('backoff', backoff);
-END $$;
-
--- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter keeps messages that
--- have failed together from being retried together. It only adds time, because a caller may need the whole backoff.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval) RETURNS interval
-LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
-    make_interval(secs => greatest(
-        extract(epoch FROM backoff), least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
-END;
-
--- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of the message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
-    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message, payload bytea,
-    error text, max_attempts integer, backoff interval, is_conflict boolean)
-RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    known @extschema@.sequenced_message := @extschema@._inbox_find_message(message.message_type, message.idempotence_id, instance.id IS NULL);
-    delay interval := CASE
-        WHEN is_conflict THEN least(backoff, '100 ms') * random()
-        ELSE @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
-    END;
-BEGIN
-    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known, error, delay, coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
-    RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
-END $$;
-
--- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes a plain message,
--- which holds nothing back, if need be with a substitute id.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[], has_key boolean, problem text)
-RETURNS text
-LANGUAGE plpgsql AS $$
-DECLARE
-    home     @extschema@.sequence_type;
-    instance @extschema@.sequence_instance;
-BEGIN
-    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
-    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(payload), 0)::bigint
-        + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456, 'bytes');
-    message.invalid := jsonb_build_object('consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
-    IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id) AND NOT @extschema@._inbox_is_valid_key(consumer, context) THEN
-        message.message_type := consumer;
-        claim_names := consumer || array_remove(claim_names, consumer);
-    ELSIF NOT has_key THEN
-        message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
-        message.message_type := consumer;
-        claim_names := ARRAY[consumer];
-    ELSIF context IS NOT NULL THEN
-        home := declared;
-        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
-        message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
-    END IF;
-    IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, problem, 1, '0', false);
-    END IF;
-    RETURN 'ignored';
-END $$;
-
--- It takes the steps of inbox_take(), so only a message that could run now can fail. One that has to wait is stored.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL,
-    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes       bytea := @extschema@._inbox_payload(payload, payload_text);
-    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers);
-    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
-    is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
-    turn        record;
-    decision    text;
-    stored      @extschema@.sequenced_message;
-BEGIN
-    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        IF turn.is_claimed THEN
-            stored := @extschema@._inbox_without_content(turn.message);
-            IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
-                stored.is_tombstone := message.is_tombstone;
-            ELSE
-                bytes := NULL;
-            END IF;
-            RETURN @extschema@._inbox_fail_claimed(turn.declared, turn.instance, stored, bytes, error, max_attempts, backoff, is_conflict);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
-        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
-            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, error, max_attempts, backoff, is_conflict);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL THEN
-        decision := @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail');
-        IF decision = 'process' THEN
-            RETURN @extschema@._inbox_fail_claimed(declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts, backoff, is_conflict);
-        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
-            screened := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
-        END IF;
-    END IF;
-    IF screened.is_new AND screened.problem IS NOT NULL THEN
-        RETURN @extschema@._inbox_keep_invalid(declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
-    END IF;
-    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
-    IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL AND screened.stored IS NULL THEN
-        PERFORM @extschema@._inbox_raise_processed_here(id);
-    END IF;
-    RETURN 'ignored';
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'stores a message whose transaction has failed: retry, dead_letter, or ignored if it is processed or could not run now';
--- Attempt counting and backoff for consumers of inbox_claim(), inbox_receive() and inbox_next(). For them a resend wins, so a message can
--- fail before it is due, which inbox_record_failure() would ignore.
+-- Attempt counting and backoff for consumers of inbox_claim(), inbox_receive() and inbox_next(). For them a resend
+-- wins, so a message can fail before it is due, which inbox_record_failure() would ignore.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
     consumer text, id text, context text, payload bytea, error text,
@@ -5962,8 +7289,8 @@ BEGIN
         -- The instance may have been rolled back with the message that created it.
         sequence_instance_id := @extschema@.inbox_sequence(consumer, context);
     ELSE
-        -- inbox_fail() cannot see whether the owner of a plain claim has succeeded. The message is unprocessed if inbox_put() has stored
-        -- it and it is still there, or if this transaction can claim it.
+        -- inbox_fail() cannot see whether the owner of a plain claim has succeeded. The message is unprocessed if
+        -- inbox_put() has stored it and it is still there, or if this transaction can claim it.
         PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND (m.state = 'READY') IS TRUE FOR UPDATE;
         IF NOT FOUND AND NOT @extschema@.inbox_claim(consumer, id) THEN
             RETURN;
@@ -5971,9 +7298,11 @@ BEGIN
     END IF;
 
     delay := @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff);
-    IF @extschema@.inbox_fail(name, id, sequence_instance_id, error, delay, payload, message_key, headers, position) THEN
+    IF @extschema@.inbox_fail(name, id, sequence_instance_id, error, delay, payload, message_key, headers, position)
+    THEN
         result := CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
-        -- A plain claim deletes the record and remembers only its attempts. And for inbox_fail(), NULL means that the payload is left out.
+        -- A plain claim deletes the record and remembers only its attempts. And for inbox_fail(), NULL means that the
+        -- payload is left out.
         UPDATE @extschema@.sequenced_message m
         SET forgiven_attempts = greatest(m.forgiven_attempts, known.forgiven_attempts), is_tombstone = m.payload IS NULL
         WHERE m.message_type = name AND m.idempotence_id = id AND (m.sequence_instance_id IS NULL) = (context IS NULL)
@@ -5981,541 +7310,18 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_attempt IS
-    'inbox_fail() with the attempt budget and backoff of inbox_record_failure(); the result is retry, dead_letter or ignored';
--- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
-
--- Checks that an array has one element for each id, unless it is NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF cardinality(given) <> size OR array_ndims(given) > 1 OR array_lower(given, 1) <> 1 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('%s must have one element for each id', argument),
-            format('There are %s ids, and its dimensions are %s.', size, coalesce(array_dims(given), 'empty')),
-            'Pass one-dimensional arrays of the same length.');
-    END IF;
-    RETURN true;
-END $$;
-
--- Returns the size of a batch.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
-    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[], headers jsonb[])
-RETURNS integer
-LANGUAGE plpgsql AS $$
-DECLARE
-    size integer := cardinality(ids);
-BEGIN
-    PERFORM @extschema@._inbox_check_text('ids', size::text, 20), @extschema@._inbox_check_batch_size('ids', size),
-        @extschema@._inbox_check_parallel('ids', ids, size), @extschema@._inbox_check_parallel('contexts', contexts, size), @extschema@._inbox_check_parallel('types', types, size),
-        @extschema@._inbox_check_parallel('positions', positions, size), @extschema@._inbox_check_parallel('payloads', payloads, size),
-        @extschema@._inbox_check_parallel('message_keys', message_keys, size), @extschema@._inbox_check_parallel('headers', headers, size);
-    RETURN size;
-END $$;
-
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer has no
--- order to keep, so the first of several copies counts, too.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
-    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
-    payloads bytea[], message_keys bytea[], headers jsonb[])
-RETURNS integer[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    positioned  boolean := @extschema@._inbox_has_positions(declared);
-    known_types text[] := ARRAY(
-        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type) WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
-BEGIN
-    RETURN ARRAY(
-        SELECT u.n
-        FROM (
-            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
-            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
-            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
-        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n]) AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
-          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)) <= 1048576
-          AND CASE
-              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
-              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
-                  AND (NOT positioned OR positions[u.n] BETWEEN 1 AND 9223372036854775806)
-          END);
-END $$;
-
--- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored message, which affects
--- the other messages of both contexts. The batch must then run as single calls, in the given order.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(types text[], keys text[], contexts text[], ns integer[]) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN EXISTS (
-        SELECT FROM unnest(ns) AS n
-        WHERE contexts[n] IS NOT NULL AND (
-            SELECT true FROM @extschema@.sequenced_message m
-            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n]
-              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) <> contexts[n]
-            LIMIT 1));
-END $$;
-
--- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a context, each message
--- stands alone. "unknown" are all new messages. It runs before anything is locked, so the next steps check again what they rely on.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
-    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
-    all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
-    records          bigint[];
-    unstored         integer[];
-    claimed          boolean[];
-    i                integer;
-BEGIN
-    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
-    IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
-        SELECT FROM unnest(all_ns) AS n
-        WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
-            SELECT true FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
-    THEN
-        stored := all_ns;
-        RETURN;
-    END IF;
-    records := ARRAY(
-        SELECT (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
-        FROM unnest(all_ns) AS n);
-    unstored := array_positions(records, NULL);
-    IF cardinality(ordinary) < cardinality(keys) THEN
-        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
-    END IF;
-    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
-    unknown := array_positions(claimed, false);
-    IF unknown = all_ns THEN
-        fresh := all_ns;
-        RETURN;
-    ELSIF @extschema@._inbox_any_changes_context(types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL)) THEN
-        RETURN;
-    END IF;
-    FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
-        records[i] := NULL;
-    END LOOP;
-    SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
-        array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
-    INTO stored, fresh, duplicates
-    FROM (
-        SELECT n, bool_and(records[n] IS NOT NULL) OVER w AS all_stored,
-            bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
-        FROM unnest(all_ns) AS n
-        WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
-END $$;
-
--- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
-    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
-    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[], OUT instances bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    ordinary integer[];
-    kinds    record;
-    plan     record;
-    i        integer;
-BEGIN
-    results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
-    IF @extschema@._inbox_is_recording(declared) THEN
-        RETURN;
-    END IF;
-    ordinary := @extschema@._inbox_ordinary_messages(declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
-    instances := CASE
-        WHEN declared.name IS NULL THEN NULL
-        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
-        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
-    END;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        RETURN;
-    END IF;
-
-    IF kinds.fresh IS NOT NULL THEN
-        plan := @extschema@._inbox_plan_batch(declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
-        IF plan.ns IS NOT NULL AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states) THEN
-            PERFORM @extschema@._inbox_accept_batch(declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states, plan.places);
-            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
-            FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
-            FOREACH i IN ARRAY plan.ns LOOP
-                results[i] := true;
-            END LOOP;
-            FOREACH i IN ARRAY CASE intent WHEN 'take' THEN array_positions(plan.states, 'WAITING') ELSE '{}' END LOOP
-                results[plan.ns[i]] := false;
-            END LOOP;
-        END IF;
-    END IF;
-    IF kinds.duplicates IS NOT NULL THEN
-        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*)) FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
-        FOREACH i IN ARRAY kinds.duplicates LOOP
-            results[i] := false;
-        END LOOP;
-    END IF;
-    IF kinds.stored IS NOT NULL AND intent = 'take' THEN
-        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
-            results[i] := true;
-        END LOOP;
-    END IF;
-END $$;
-
--- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts, the given order decides.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(results boolean[], types text[], keys text[], contexts text[]) RETURNS integer[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    rest integer[] := array_positions(results, NULL);
-BEGIN
-    IF cardinality(rest) < 2 THEN
-        RETURN rest;
-    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1)
-        OR @extschema@._inbox_any_changes_context(types, keys, contexts, rest)
-    THEN
-        RETURN rest;
-    END IF;
-    RETURN ARRAY(
-        SELECT n FROM unnest(rest) AS n ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
-    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
-    message_keys bytea[], headers jsonb[], payload_texts text[])
-RETURNS boolean[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    size       integer := @extschema@._inbox_check_batch(ids, contexts, labels, positions, payloads, message_keys, headers);
-    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n]) FROM generate_series(1, size) AS n);
-    aliases    text[];
-    results    boolean[];
-    message    @extschema@.sequenced_message;
-    i          integer;
-BEGIN
-    IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
-        payloads := ARRAY(SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
-    ELSIF payloads IS NULL THEN
-        PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
-    END IF;
-    -- Any context will do, if the consumer has contexts.
-    aliases := ARRAY(
-        SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
-        FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
-    results := (@extschema@._inbox_run_batch(declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
-    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        message := @extschema@._inbox_delivery(declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
-        results[i] := CASE intent
-            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
-            ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
-        END;
-    END LOOP;
-    RETURN results;
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
-    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
-    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
-RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
-DECLARE
-    results boolean[] := @extschema@._inbox_deliver_batch('take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
-BEGIN
-    PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
-    RETURN results;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_take_batch IS 'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
-    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
-    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, payload_texts text[] DEFAULT NULL)
-RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
-BEGIN
-    RETURN @extschema@._inbox_deliver_batch('put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_put_batch IS 'does inbox_put() for many messages; returns one value for each id, in the same order';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
-    message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
-    message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
-RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
-DECLARE
-    size      integer := @extschema@._inbox_check_batch(idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
-    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
-    instances bigint[];
-    sequences text[];
-    rest      integer[];
-BEGIN
-    PERFORM @extschema@._inbox_lock_declarations();
-    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type) FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
-    IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
-        SELECT b.results, b.instances INTO results, instances
-        FROM @extschema@._inbox_run_batch(
-            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids, positions, NULL, NULL, NULL, NULL) AS b;
-    END IF;
-    rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
-    RETURN QUERY
-        SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
-        FROM (
-            SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
-                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n], positions[n]) AS r
-            UNION ALL
-            SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
-        ORDER BY a.n;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS 'does inbox_receive() for many messages; returns one row for each id, in the same order';
--- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone decides who runs a
--- message. The "head" of a context is its first READY message, and a context is leased as long as its head is.
-
--- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has seen.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
-    consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],
-    OUT messages bigint[], OUT instances bigint[], OUT undecided bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz := clock_timestamp();
-    border timestamptz := now - @extschema@._inbox_backdating() / 2;
-BEGIN
-    IF contexts IS NOT NULL THEN
-        SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
-        INTO messages, instances, undecided
-        FROM (
-            SELECT m.id, i.id AS instance, m.state
-            FROM unnest(contexts) AS c (context)
-            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
-            CROSS JOIN LATERAL (
-                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY') AND (o.next_attempt_at <= now) IS TRUE
-                LIMIT 1) AS m
-            WHERE i.id <> ALL (seen_instances)
-            ORDER BY m.due LIMIT at_most) AS d;
-        RETURN;
-    END IF;
-
-    -- The index has two sorted ranges for each type: the backdated messages, and the retries.
-    SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
-    INTO messages, instances, undecided
-    FROM (
-        SELECT m.id, m.instance, m.state
-        FROM unnest(types) AS t (name)
-        CROSS JOIN (VALUES ('-infinity', border), (border, now)) AS r (after, until)
-        CROSS JOIN LATERAL (
-            SELECT o.id, o.sequence_instance_id AS instance, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
-            FROM @extschema@.sequenced_message o
-            WHERE o.message_type = t.name AND o.next_attempt_at > r.after AND o.next_attempt_at <= r.until
-              AND CASE
-                  WHEN o.leased_until > now THEN false
-                  WHEN o.sequence_instance_id IS NULL THEN t.name = consumer AND o.id <> ALL (seen_messages)
-                  ELSE o.sequence_instance_id <> ALL (seen_instances)
-                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) = consumer
-              END
-            ORDER BY o.next_attempt_at LIMIT at_most) AS m
-        ORDER BY m.due, m.id LIMIT at_most) AS d;
-END $$;
-
--- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has locked, and so never
--- finds a message whose handler is running. It also skips the messages "except_for", with their contexts. "expired" are the heads that had a lease.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
-    OUT heads bigint[], OUT expired bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    now            timestamptz;
-    types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
-    seen_messages  bigint[] := except_for;
-    seen_instances bigint[] := '{}';
-    wanted         integer := at_most;
-    due            record;
-    locked         bigint[];
-    instance       bigint;
-    candidates     bigint[];
-BEGIN
-    heads := '{}';
-    IF except_for <> '{}' THEN
-        seen_instances := array_remove(ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)), NULL);
-    END IF;
-    WHILE wanted > 0 LOOP
-        due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
-        EXIT WHEN due.messages IS NULL;
-        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances) FOR NO KEY UPDATE SKIP LOCKED);
-        FOREACH instance IN ARRAY locked LOOP
-            CONTINUE WHEN array_position(due.undecided, instance) IS NULL;
-            PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
-        END LOOP;
-        candidates := ARRAY(
-            SELECT CASE WHEN d.instance IS NULL THEN d.id ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance) END
-            FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
-            WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
-        now := clock_timestamp();
-        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL) INTO heads, expired
-        FROM (
-            SELECT m.id, m.leased_until FROM @extschema@.sequenced_message m
-            WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
-            ORDER BY array_position(candidates, m.id)
-            FOR UPDATE SKIP LOCKED) AS h;
-        EXIT WHEN cardinality(due.messages) < wanted;
-        wanted := at_most - cardinality(heads);
-        seen_messages := seen_messages || due.messages;
-        seen_instances := seen_instances || array_remove(due.instances, NULL);
-    END LOOP;
-END $$;
-
--- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a "suspect", to be
--- delivered alone. If that lease expires too, it has failed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[], max_attempts integer, backoff interval,
-    OUT heads bigint[], OUT suspect bigint)
-LANGUAGE plpgsql AS $$
-DECLARE
-    locked  record;
-    expired @extschema@.sequenced_message;
-BEGIN
-    LOOP
-        locked := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
-        heads := locked.heads;
-        EXIT WHEN locked.expired IS NULL;
-        FOR expired IN
-            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired) ORDER BY array_position(locked.expired, m.id)
-        LOOP
-            IF expired.leased_alone THEN
-                PERFORM @extschema@._inbox_fail_claimed(
-                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END, @extschema@._inbox_lock_instance(expired.sequence_instance_id),
-                    @extschema@._inbox_without_content(expired), NULL,
-                    'the lease expired: the consumer crashed while it handled the message, or never took it',
-                    max_attempts, backoff, false);
-                heads := array_remove(heads, expired.id);
-            ELSE
-                suspect := coalesce(suspect, expired.id);
-            END IF;
-        END LOOP;
-        EXIT WHEN heads <> '{}';     -- an empty result must mean that nothing is due
-    END LOOP;
-END $$;
-
--- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting ones at the next
--- positions. Returns the READY messages in order, how many waiting "followers" each has, and the "last_followers".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(
-    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[], OUT total integer)
-LANGUAGE plpgsql AS $$
-DECLARE
-    now timestamptz := clock_timestamp();
-BEGIN
-    IF at_most = 0 THEN
-        ready := heads;
-        total := cardinality(heads);
-        followers := array_fill(0, ARRAY[total]);
-        RETURN;
-    END IF;
-    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]), sum(1 + cardinality(waiting.ids))
-    INTO ready, followers, last_followers, total
-    FROM unnest(heads) AS h (id)
-    CROSS JOIN LATERAL (
-        SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l WHERE l.id = o.sequence_instance_id) AS is_in_turn
-        FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m
-    CROSS JOIN LATERAL (
-        SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END AS ids FROM (
-            SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
-            ORDER BY o.position, o.created_at LIMIT at_most) AS r) AS others
-    CROSS JOIN LATERAL (
-        SELECT ARRAY(
-            SELECT w.id FROM (
-                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
-                ORDER BY o.position LIMIT at_most) AS w
-            WHERE w.after = m.position AND m.is_in_turn AND others.ids IS NULL) AS ids
-        OFFSET 0) AS waiting
-    CROSS JOIN unnest(h.id || others.ids) AS r (id);
-END $$;
-
--- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few contexts with long runs: that
--- is cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many contexts as it takes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer, lease interval,
-    max_attempts integer, backoff interval, OUT ready bigint[], OUT followers integer[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
-    wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
-    room    integer := at_most;
-    due     record;
-    runs    record;
-    until   timestamptz;
-BEGIN
-    ready := '{}';
-    FOR round IN 1 .. 2 LOOP
-        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, ready, max_attempts, backoff);
-        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND ready <> '{}';
-        IF due.suspect IS NULL THEN
-            runs := @extschema@._inbox_with_successors(due.heads, least(room / cardinality(due.heads), longest) - 1);
-        ELSE
-            runs := @extschema@._inbox_with_successors(ARRAY[due.suspect], 0);
-        END IF;
-        until := clock_timestamp() + lease;
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL
-        WHERE m.id = ANY (runs.ready || runs.last_followers);     -- see _inbox_run_end
-        ready := ready || runs.ready;
-        followers := followers || runs.followers;
-        room := room - runs.total;
-        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR room = 0;
-        wanted := room;
-    END LOOP;
-END $$;
-
--- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
-LANGUAGE plpgsql IMMUTABLE STRICT AS $$
-BEGIN
-    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
-    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
-EXCEPTION
-    WHEN data_exception THEN
-        RETURN NULL;
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(
-    consumer text, max_messages integer DEFAULT 100, lease interval DEFAULT '30 seconds',
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
-    contexts text[] DEFAULT NULL, max_per_context integer DEFAULT NULL)
-RETURNS TABLE (
-    id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb, payload_text text,
-    attempts integer, alone boolean, message_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
-DECLARE
-    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
-    positioned boolean := @extschema@._inbox_has_positions(declared);
-    leased     record;
-BEGIN
-    PERFORM @extschema@._inbox_check_count('max_messages', max_messages), @extschema@._inbox_check_batch_size('max_messages', max_messages),
-        @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1)), @extschema@._inbox_check_batch_size('contexts', cardinality(contexts)),
-        @extschema@._inbox_check_text('lease', lease::text, 1000), @extschema@._inbox_check_delay('lease', lease), @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    leased := @extschema@._inbox_lease(declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
-    RETURN QUERY
-        SELECT m.idempotence_id, coalesce(run.context, m.invalid ->> 'context'),
-            m.payload, coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
-            coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
-            m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
-        FROM unnest(leased.ready, leased.followers) WITH ORDINALITY AS r (id, followers, n)
-        CROSS JOIN LATERAL (
-            SELECT o.sequence_instance_id AS instance, (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
-            FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS run
-        CROSS JOIN LATERAL (
-            SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id
-            UNION ALL (
-                SELECT o.* FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
-                ORDER BY o.position LIMIT r.followers)) AS m
-        ORDER BY r.n, m.position;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_poll IS
-    'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
+    'inbox_fail() with the attempt budget and backoff of inbox_record_failure(); the result is retry, dead_letter or '
+    'ignored';
 -- Functions for operators. They return false if the message or instance is no longer in a state that allows the change.
+-- Access: operator.
 
--- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the start.
+-- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the
+-- start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false WHERE m.id = message.id;
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false
+    WHERE m.id = message.id;
     PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
 END $$;
 
@@ -6530,9 +7336,11 @@ BEGIN
     IF message.state IS DISTINCT FROM 'FAILED' THEN
         RETURN false;
     ELSIF message.sequence_instance_id IS NOT NULL THEN
-        is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS NOT DISTINCT FROM 'requeued';
+        is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message)
+            IS NOT DISTINCT FROM 'requeued';
     ELSE
-        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
+        WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
         is_retried := FOUND;
     END IF;
     IF is_retried THEN
@@ -6541,9 +7349,12 @@ BEGIN
     RETURN is_retried;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_retry IS
-    'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due at once';
+    'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due '
+    'at once';
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_force(declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_force(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     IF message.state NOT IN ('WAITING', 'FAILED') OR NOT @extschema@._inbox_claim_stored(declared, message) THEN
@@ -6581,9 +7392,11 @@ BEGIN
 
     -- A message that stays rejected does not finish its position.
     message.rejected := message.rejected AND (
-        message.rejected_because IS NOT DISTINCT FROM 'position_taken' OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
-    PERFORM @extschema@._inbox_mark_processed(opened.declared, message.message_type, message.idempotence_id, message.created_at, true),
-        @extschema@._inbox_move_run_end(message);
+        message.rejected_because IS NOT DISTINCT FROM 'position_taken'
+            OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
+    PERFORM @extschema@._inbox_mark_processed(
+        opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
+    PERFORM @extschema@._inbox_move_run_end(message);
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
@@ -6641,30 +7454,37 @@ DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
 BEGIN
     IF (@extschema@._inbox_settle(declared, instance)).state = 'OPEN' THEN
-        PERFORM @extschema@._inbox_end_instance(declared, instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
+        PERFORM @extschema@._inbox_end_instance(
+            declared, instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
         RETURN true;
     END IF;
     RETURN false;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_close IS 'closes an open instance; its waiting messages become dead letters';
 -- Reads and checks the argument "messages" of a declaration.
+-- Access: operator.
 
--- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is complete are options.
+-- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is
+-- complete are options.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_flags() RETURNS TABLE (name text, ordering text, is_option boolean)
 LANGUAGE sql IMMUTABLE AS $$
-VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true), ('keepOrder', 'conditions', true)
+VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true),
+    ('keepOrder', 'conditions', true)
 $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_strings(document jsonb) RETURNS bigint
-LANGUAGE sql IMMUTABLE RETURN (SELECT count(*) FROM jsonb_path_query(document, 'strict $.**.type()') AS t WHERE t = '"string"');
+LANGUAGE sql IMMUTABLE
+    RETURN (SELECT count(*) FROM jsonb_path_query(document, 'strict $.**.type()') AS t WHERE t = '"string"');
 
 -- Raises an error about the argument "messages".
+-- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_bad_messages(detail text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM @extschema@._inbox_raise_invalid(
         'messages is not a valid array of message types', detail,
-        'Pass for example [{"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": "order.placed"}}].');
+        'Pass for example [{"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": '
+        '"order.placed"}}].');
 END $$;
 
 -- Checks a release condition and returns the message types that it names.
@@ -6687,7 +7507,8 @@ BEGIN
         END LOOP;
     ELSE
         PERFORM @extschema@._inbox_raise_invalid(
-            format('the release condition of "%s" is not valid: %s', @extschema@._inbox_shorten(type), @extschema@._inbox_shorten(condition::text)),
+            format('the release condition of "%s" is not valid: %s', @extschema@._inbox_shorten(type),
+                @extschema@._inbox_shorten(condition::text)),
             'A condition is {"predecessor": type}, {"and": [condition, ...]} or {"or": [condition, ...]}.',
             'Name at least one predecessor, or leave releaseCondition out.');
     END IF;
@@ -6695,7 +7516,8 @@ BEGIN
 END $$;
 
 -- Checks one element of "messages", and returns the row that declares it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_type(sequence text, message jsonb) RETURNS @extschema@.sequence_message_type
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_type(sequence text, message jsonb)
+RETURNS @extschema@.sequence_message_type
 LANGUAGE plpgsql AS $$
 DECLARE
     type      text := message ->> 'type';
@@ -6704,26 +7526,32 @@ DECLARE
     unknown   text;
 BEGIN
     IF jsonb_typeof(message) <> 'object' THEN
-        PERFORM @extschema@._inbox_raise_bad_messages(format('This element is not an object: %s', @extschema@._inbox_shorten(message::text)));
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('This element is not an object: %s', @extschema@._inbox_shorten(message::text)));
     END IF;
     SELECT field INTO unknown
     FROM jsonb_object_keys(message) AS field
-    WHERE field NOT IN ('type', 'releaseCondition') AND field NOT IN (SELECT f.name FROM @extschema@._inbox_flags() AS f);
+    WHERE field NOT IN ('type', 'releaseCondition')
+      AND field NOT IN (SELECT f.name FROM @extschema@._inbox_flags() AS f);
     IF FOUND THEN
-        PERFORM @extschema@._inbox_raise_bad_messages(format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
     ELSIF jsonb_typeof(message -> 'type') IS DISTINCT FROM 'string'
         OR EXISTS (SELECT FROM @extschema@._inbox_flags() AS f WHERE jsonb_typeof(message -> f.name) <> 'boolean')
     THEN
         PERFORM @extschema@._inbox_raise_bad_messages(
-            format('"type" must be a string, and each option a boolean: %s', @extschema@._inbox_shorten(message::text)));
+            format('"type" must be a string, and each option a boolean: %s',
+                @extschema@._inbox_shorten(message::text)));
     END IF;
     PERFORM @extschema@._inbox_check_text('type', type, 512);
     IF condition IS NOT NULL THEN
         -- Each message that is received evaluates the conditions that name its type.
-        PERFORM @extschema@._inbox_check_limit('releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
+        PERFORM @extschema@._inbox_check_limit(
+            'releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
         -- Each type once, in the order in which the condition names them.
         types := ARRAY(
-            SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY AS p (type, place)
+            SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY
+                AS p (type, place)
             GROUP BY p.type ORDER BY min(p.place));
     END IF;
     RETURN ROW(type, sequence, condition, types);
@@ -6743,7 +7571,8 @@ DECLARE
     successor  integer;
     path       text;
 BEGIN
-    SELECT t.message_type AS type INTO wrong FROM unnest(types) AS t GROUP BY t.message_type HAVING count(*) > 1 LIMIT 1;
+    SELECT t.message_type AS type INTO wrong FROM unnest(types) AS t GROUP BY t.message_type HAVING count(*) > 1
+    LIMIT 1;
     IF FOUND THEN
         PERFORM @extschema@._inbox_raise_bad_messages(
             format('Message type "%s" is declared twice.', @extschema@._inbox_shorten(wrong.type)));
@@ -6764,7 +7593,8 @@ BEGIN
         SELECT t.message_type AS name, t.predecessors, t.place
         FROM unnest(types) WITH ORDINALITY AS t (message_type, sequence_name, release_condition, predecessors, place))
     SELECT array_agg(t.name ORDER BY t.place), array_agg(cardinality(t.predecessors) ORDER BY t.place),
-        array_agg(coalesce(s.places, '{}') ORDER BY t.place), array_agg(t.place ORDER BY t.place) FILTER (WHERE t.predecessors = '{}')
+        array_agg(coalesce(s.places, '{}') ORDER BY t.place),
+        array_agg(t.place ORDER BY t.place) FILTER (WHERE t.predecessors = '{}')
     INTO names, blocked, successors, free
     FROM type t
     LEFT JOIN (
@@ -6804,7 +7634,8 @@ BEGIN
         path := path || ' waits for ' || names[successor];
         EXIT WHEN successor = place OR length(path) > 2000;
     END LOOP;
-    PERFORM @extschema@._inbox_raise_invalid('the release conditions form a cycle', path, 'Remove one of these predecessors.');
+    PERFORM @extschema@._inbox_raise_invalid(
+        'the release conditions form a cycle', path, 'Remove one of these predecessors.');
 END $$;
 
 -- Checks the element "messages" of a declaration, and returns the rows that declare its types.
@@ -6818,7 +7649,8 @@ BEGIN
     PERFORM @extschema@._inbox_check_limit('messages',
         @extschema@._inbox_count_strings(jsonb_path_query_array(messages, '$[*].releaseCondition')), 10000,
         'predecessors in all release conditions');
-    IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN     -- an object and an array for each condition
+    -- An object and an array for each condition.
+    IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN
         PERFORM @extschema@._inbox_check_limit('messages', 101, 100, 'levels');
     END IF;
     types := ARRAY(
@@ -6827,6 +7659,7 @@ BEGIN
     RETURN types;
 END $$;
 -- Declaring and dropping sequences.
+-- Access: operator.
 
 -- A transaction with an older snapshot would overlook the newest instances and messages of a sequence.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
@@ -6839,9 +7672,10 @@ BEGIN
     END IF;
 END $$;
 
--- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes: another
--- service may have declared them.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(known @extschema@.sequence_type, declared @extschema@.sequence_type)
+-- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes:
+-- another service may have declared them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6855,7 +7689,8 @@ BEGIN
     THEN
         RAISE object_in_use USING
             MESSAGE = format(
-                'the ordering of sequence "%s" cannot change while it has instances', @extschema@._inbox_shorten(declared.name)),
+                'the ordering of sequence "%s" cannot change while it has instances',
+                @extschema@._inbox_shorten(declared.name)),
             HINT = 'Declare a sequence with another name.';
     END IF;
 
@@ -6875,7 +7710,8 @@ BEGIN
     LIMIT 1;
     IF FOUND THEN
         RAISE object_in_use USING
-            MESSAGE = format('message type "%s" still has unfinished messages', @extschema@._inbox_shorten(unfinished.type)),
+            MESSAGE = format(
+                'message type "%s" still has unfinished messages', @extschema@._inbox_shorten(unfinished.type)),
             DETAIL = format('One of them is message %s.', unfinished.id),
             HINT = 'Wait until they are processed, or end them with inbox_skip().';
     ELSIF removed <> '{}' THEN
@@ -6918,7 +7754,8 @@ BEGIN
             format('on_failure is not valid: "%s"', @extschema@._inbox_shorten(on_failure)),
             'Successors of a failed message wait for it, or they do not.', 'Use ''block'' or ''skip''.');
     ELSIF jsonb_typeof(messages) <> 'array' THEN
-        PERFORM @extschema@._inbox_raise_bad_messages(format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
     END IF;
 
     unused := concat_ws(', ',
@@ -6928,20 +7765,23 @@ BEGIN
          WHERE ordering <> 'conditions' AND element -> 'releaseCondition' <> 'null' LIMIT 1));
     IF unused <> '' THEN
         RAISE WARNING USING
-            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s', @extschema@._inbox_shorten(sequence_name), unused),
+            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
+                @extschema@._inbox_shorten(sequence_name), unused),
             HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
     END IF;
 END $$;
 
--- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known" is NULL for a new
--- sequence, which may have been a plain consumer so far.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type) RETURNS void
+-- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known"
+-- is NULL for a new sequence, which may have been a plain consumer so far.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type)
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     had_no_types boolean := CASE
         WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
         WHEN @extschema@._inbox_has_claims(sequence, false) THEN true
-        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
+        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
     END;
     used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
     type         text;
@@ -6950,7 +7790,8 @@ BEGIN
         SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
         UNION SELECT sequence WHERE had_no_types
         UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL AND m.sequence_instance_id IS NOT NULL
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL
+              AND m.sequence_instance_id IS NOT NULL
     LOOP
         INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
         VALUES (sequence, type, had_no_types AND type = sequence, used_ring)
@@ -6965,10 +7806,13 @@ LANGUAGE plpgsql AS $$
 DECLARE
     former text[] := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
 BEGIN
-    RETURN EXISTS (SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(@extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
+    RETURN EXISTS (SELECT FROM unnest(types) AS t
+        WHERE @extschema@._inbox_has_claims(
+            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -7007,7 +7851,8 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
-    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]', ordering text DEFAULT 'conditions',
+    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
+    ordering text DEFAULT 'conditions',
     on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
 RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -7018,7 +7863,8 @@ DECLARE
     types    @extschema@.sequence_message_type[];
     instance @extschema@.sequence_instance;
 BEGIN
-    PERFORM @extschema@._inbox_check_declaration(sequence_name, retention, messages, ordering, on_failure, expiry_grace);
+    PERFORM @extschema@._inbox_check_declaration(
+        sequence_name, retention, messages, ordering, on_failure, expiry_grace);
     IF ordering = 'arrival' AND messages = '[]' THEN
         messages := jsonb_build_array(jsonb_build_object('type', sequence_name));
     END IF;
@@ -7031,7 +7877,8 @@ BEGIN
                OR ordering = 'conditions' AND NOT element @> '{"optional": true}'),
         ARRAY(
             SELECT f.name FROM @extschema@._inbox_flags() AS f
-            WHERE f.is_option AND f.ordering = ordering AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
+            WHERE f.is_option AND f.ordering = ordering
+              AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
         known.was_stream);
     -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
     IF known = declared THEN
@@ -7041,11 +7888,12 @@ BEGIN
     END IF;
     types := @extschema@._inbox_read_types(sequence_name, messages);
 
-    -- All checks that can take long come before this lock. It waits for the transactions that use the old declaration, and makes new
-    -- ones wait until they can see the new one: see _inbox_lock_declarations().
+    -- All checks that can take long come before this lock. It waits for the transactions that use the old declaration,
+    -- and makes new ones wait until they can see the new one: see _inbox_lock_declarations().
     LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
     known := @extschema@._inbox_declaration(sequence_name);     -- may have changed since
-    PERFORM @extschema@._inbox_refuse_to_strand(known, declared), @extschema@._inbox_remember_types(sequence_name, known);
+    PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
+    PERFORM @extschema@._inbox_remember_types(sequence_name, known);
     declared.declared_at := clock_timestamp();
     declared.was_stream := ordering = 'conditions' AND @extschema@._inbox_was_stream(types);
     PERFORM @extschema@._inbox_write_declaration(known, declared, types);
@@ -7053,7 +7901,8 @@ BEGIN
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i
         WHERE i.name = sequence_name AND EXISTS (
-            SELECT FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
             OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
     LOOP
         PERFORM @extschema@._inbox_reconsider(declared, instance);
@@ -7083,13 +7932,15 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_drop_sequence IS 'drops the declaration of a sequence that has no instances';
 -- Housekeeping: ends and deletes sequence instances, deletes dead letters, and rotates and packs the ring.
+-- Access: operator.
 
--- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims into a table that
--- it takes for sealed.
+-- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims
+-- into a table that it takes for sealed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_replica() RETURNS boolean
 LANGUAGE sql AS $$
     SELECT pg_is_in_recovery() OR EXISTS (
-        SELECT FROM pg_subscription_rel s WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
+        SELECT FROM pg_subscription_rel s
+        WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_note_housekeeping(failures integer, holders text[]) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -7098,7 +7949,8 @@ DECLARE
 BEGIN
     DELETE FROM @extschema@.inbox_housekeeping_status s
     WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
-    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders) VALUES (now, failures, holders)
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
+    VALUES (now, failures, holders)
     ON CONFLICT DO NOTHING;
 END $$;
 
@@ -7127,10 +7979,12 @@ BEGIN
     FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
     failures := coalesce(failures, 0);
 
-    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a claim.
+    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a
+    -- claim.
     waits_long := failures > 0 AND @extschema@._inbox_gate_adapts();
     IF waits_long THEN
-        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+        SELECT e.* INTO failures, holders, rotated, has_locked
+        FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
     IF NOT has_locked THEN
         SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
@@ -7138,7 +7992,8 @@ BEGIN
         more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
     END IF;
     IF NOT waits_long THEN
-        SELECT e.* INTO failures, holders, rotated, has_locked FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+        SELECT e.* INTO failures, holders, rotated, has_locked
+        FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
 
     -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
@@ -7151,7 +8006,8 @@ BEGIN
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
-    'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each call';
+    'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each '
+    'call';
 
 -- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz
@@ -7180,7 +8036,8 @@ BEGIN
 END $$;
 COMMENT ON PROCEDURE @extschema@.inbox_run_housekeeping IS
     'calls inbox_housekeeping() and commits, until nothing is left to do or the time limit is reached';
--- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in UTF-8.
+-- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in
+-- UTF-8.
 
 -- There are no statistics.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
@@ -7248,10 +8105,24 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
-    FROM @extschema@._inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
+    FROM @extschema@._inbox_receive(
+        message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or in_flight';
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
+    'in_flight';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_take_message(
+    consumer, id, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
+    'for later';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
@@ -7278,7 +8149,8 @@ LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
     'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -7296,6 +8168,7 @@ COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
     'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
 -- Only the compiled library uses the filter.
+-- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN false;
 -- The settings that are data: they decide what an inbox does, so a dump and a standby have them too. A parameter of the
@@ -7334,8 +8207,8 @@ ALTER TABLE @extschema@.inbox_setting ADD CONSTRAINT inbox_setting_is_valid CHEC
     ELSE false
 END) NOT VALID;
 
--- Messages that become READY need a setting, so there is no SET clause, which takes time. The view inbox_settings calls this
--- with any search_path.
+-- Messages that become READY need a setting, so there is no SET clause, which takes time. The view inbox_settings calls
+-- this with any search_path.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_setting(name text) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 #variable_conflict use_variable
@@ -7345,7 +8218,8 @@ BEGIN
     IF setting IS NULL THEN
         SELECT s.value INTO setting FROM @extschema@.inbox_setting s WHERE s.name OPERATOR(pg_catalog.=) name;
         IF NOT FOUND THEN
-            SELECT d.value INTO setting FROM @extschema@._inbox_default_settings() d WHERE d.name OPERATOR(pg_catalog.=) name;
+            SELECT d.value INTO setting FROM @extschema@._inbox_default_settings() d
+            WHERE d.name OPERATOR(pg_catalog.=) name;
         END IF;
     END IF;
     RETURN setting;
@@ -7356,7 +8230,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_read_lasting_parameter(name text) 
 LANGUAGE plpgsql AS $$
 DECLARE
     parameter text := 'sequential_inbox.' || name;
-    lasting   text := @extschema@._inbox_read_parameter(name);     -- this loads the library, which defines the parameter
+    lasting   text := @extschema@._inbox_read_parameter(name);  -- this loads the library, which defines the parameter
     own       text := (SELECT s.setting FROM pg_settings s WHERE s.name = parameter AND s.source = 'session');
 BEGIN
     IF own IS NOT NULL THEN
@@ -7386,8 +8260,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a statement with
--- ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by EXECUTE, nothing is replaced.
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a
+-- statement with ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by
+-- EXECUTE, nothing is replaced.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7396,7 +8271,8 @@ BEGIN
     GET DIAGNOSTICS statements = PG_CONTEXT;
     statements := statements || current_query();
     IF statements IS NULL     -- a subscription
-        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'     -- a dump sets both
+        -- A dump sets both.
+        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'
         OR statements ~* '(copy|into)[[:space:]][^;(]*inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
     THEN
         DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
@@ -7407,14 +8283,15 @@ DO $$
 BEGIN
     IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
         IF EXISTS (
-            SELECT FROM pg_trigger t WHERE t.tgrelid = '@extschema@.inbox_setting'::regclass AND t.tgname = 'inbox_setting_replace')
+            SELECT FROM pg_trigger t
+            WHERE t.tgrelid = '@extschema@.inbox_setting'::regclass AND t.tgname = 'inbox_setting_replace')
         THEN
             DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
         END IF;
     ELSE
         CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
             FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting();
-        ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;     -- also for a subscription
+        ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;  -- also for a subscription
     END IF;
 END $$;
 -- The view of the settings, and of what housekeeping did last.
@@ -7429,7 +8306,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
     failures      integer NOT NULL DEFAULT 0,
     next_run_at   timestamptz
 ) WITH (fillfactor = 50);
-COMMENT ON TABLE @extschema@.inbox_worker_status IS 'What the background worker did last in this database; empty without the extension';
+COMMENT ON TABLE @extschema@.inbox_worker_status IS
+    'What the background worker did last in this database; empty without the extension';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
     'when the extension was created; the worker starts a few rounds later';
@@ -7439,11 +8317,13 @@ COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the new
 COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
 
--- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and cannot distribute
--- a view that calls a function with the row type of a table.
+-- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and
+-- cannot distribute a view that calls a function with the row type of a table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
-    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz, OUT gate_failures integer,
-    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer, OUT next_run_at timestamptz)
+    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
+    OUT gate_failures integer,
+    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer,
+    OUT next_run_at timestamptz)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
@@ -7451,7 +8331,8 @@ BEGIN
     generation := ring.generation;
     sealed_at := ring.sealed_at;
     next_rotation_at := @extschema@._inbox_next_rotation(ring);
-    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h ORDER BY h.ran_at DESC LIMIT 1;
+    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h
+    ORDER BY h.ran_at DESC LIMIT 1;
     SELECT w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at
     INTO last_run_at, last_error, last_error_at, failures, next_run_at
     FROM @extschema@.inbox_worker_status w WHERE w.singleton;
@@ -7462,7 +8343,8 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     coalesce(@extschema@._inbox_read_setting('housekeeping')::boolean, false) AS housekeeping,
     @extschema@._inbox_read_setting('housekeeping_interval')::interval AS housekeeping_interval,
     @extschema@._inbox_read_setting('housekeeping_batch_size')::integer AS housekeeping_batch_size,
-    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''), '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
+    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''),
+        '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
     @extschema@._inbox_read_setting('claim_retention')::interval AS claim_retention,
     @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
     @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
@@ -7488,35 +8370,42 @@ COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping IS 'the background wor
 COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_interval IS
     'how often the background worker starts a round, and its time limit in each database';
 COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_batch_size IS 'the batch_size of the background worker';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS 'the databases of the background worker; NULL: all';
-COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS 'how long a claim in the ring protects against duplicates';
+COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS
+    'the databases of the background worker; NULL: all';
+COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS
+    'how long a claim in the ring protects against duplicates';
 COMMENT ON COLUMN @extschema@.inbox_settings.dead_letter_retention IS 'how long a dead letter is kept';
 COMMENT ON COLUMN @extschema@.inbox_settings.rotation_lock_timeout IS
     'how long a rotation may block new claims; the default grows after failed attempts';
 COMMENT ON COLUMN @extschema@.inbox_settings.notify IS 'NOTIFY announces messages that are ready';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_run_at IS 'when the background worker last ran';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_error_at IS 'when that error happened';
-COMMENT ON COLUMN @extschema@.inbox_settings.failures IS 'how many rounds of the background worker in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_settings.failures IS
+    'how many rounds of the background worker in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_settings.next_run_at IS 'after a failure: when the background worker tries again';
 COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
     'the size of the current table from which older claims are packed';
 COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
     'when inbox_housekeeping() last ran, whoever called it; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS 'how many attempts in a row to lock the ring and its tables have failed';
+COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS
+    'how many attempts in a row to lock the ring and its tables have failed';
 -- Views of stored messages and instances, and inbox_lookup().
 
 CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
-SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts, m.last_error,
+SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
+    m.last_error,
     m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name, i.context_id,
     octet_length(m.payload) AS payload_size
 FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
 COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS
+    'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.message_type IS 'the message type, or the plain consumer';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.idempotence_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
+COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS
+    'the sequence instance; NULL for a plain consumer';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.position IS 'its place in the instance';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.state IS 'always FAILED';
 COMMENT ON COLUMN @extschema@.inbox_dead_letters.attempts IS 'failures so far';
@@ -7544,7 +8433,9 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
     END AS status,
     CASE m.state
         WHEN 'INCOMING' THEN '{the next poll}'
-        WHEN 'WAITING' THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
+        WHEN 'WAITING' THEN coalesce(
+            @extschema@._inbox_position_waits_for(i.next_position),
+            @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
     END AS waits_for,
     octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
     coalesce(m.label, m.message_type) AS type,
@@ -7571,22 +8462,28 @@ COMMENT ON COLUMN @extschema@.inbox_messages.position IS 'position ordering: the
 COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED';
 COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
-COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS 'from when on inbox_next() may hand it out; NULL: never';
+COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS
+    'from when on inbox_next() may hand it out; NULL: never';
 COMMENT ON COLUMN @extschema@.inbox_messages.status IS
-    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead letter)';
+    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead '
+    'letter)';
 COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
     'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
 COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
-COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS 'when its lease from inbox_poll() expires; NULL: it is not leased';
-COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS 'it was stored because inbox_take() refused it; last_error says why';
-COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS 'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
+COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS
+    'when its lease from inbox_poll() expires; NULL: it is not leased';
+COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS
+    'it was stored because inbox_take() refused it; last_error says why';
+COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS
+    'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
 COMMENT ON COLUMN @extschema@.inbox_messages.forgiven_attempts IS 'failures before an operator last retried it';
 COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
 
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
-SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at, nullif(i.retain_until, 'infinity') AS retain_until,
+SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
+    nullif(i.retain_until, 'infinity') AS retain_until,
     m.waiting, m.ready, m.failed, greatest(c.processed, s.passed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
@@ -7608,10 +8505,13 @@ CROSS JOIN LATERAL (
     WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
 -- The claims of a stream do not say which instance they belong to.
 LEFT JOIN LATERAL (
-    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
+    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s
+    WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
 CROSS JOIN LATERAL (
     SELECT CASE
-        WHEN m.waiting_types IS NOT NULL THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position), @extschema@._inbox_waits_for(i.id, m.waiting_types))
+        WHEN m.waiting_types IS NOT NULL
+            THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position),
+                @extschema@._inbox_waits_for(i.id, m.waiting_types))
     END AS waits_for) AS w;
 COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
 COMMENT ON COLUMN @extschema@.inbox_sequences.id IS 'the sequence_instance_id';
@@ -7620,7 +8520,8 @@ COMMENT ON COLUMN @extschema@.inbox_sequences.context_id IS 'the context';
 COMMENT ON COLUMN @extschema@.inbox_sequences.state IS 'OPEN, CLOSED or EXPIRED';
 COMMENT ON COLUMN @extschema@.inbox_sequences.created_at IS 'when the instance was created';
 COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, or can be deleted; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS 'position ordering: later positions that were forced and processed';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS
+    'position ordering: later positions that were forced and processed';
 COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
 COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
 COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
@@ -7643,11 +8544,13 @@ BEGIN
     RETURN QUERY
         SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
             coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED' ELSE 'PROCESSED' END),
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED'
+                ELSE 'PROCESSED' END),
             m.attempts, m.last_error
         FROM (
             SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-            FROM @extschema@._inbox_claim c WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
+            FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
             UNION ALL
             SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
                 CASE p.kind WHEN 'sequence' THEN p.claimed_to END
@@ -7660,12 +8563,13 @@ BEGIN
         ON m.kind = c.kind;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
-    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); a packed claim was made between
+    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
+    'a packed claim was made between
 claimed_at and attributes ->> claimed_before';
 -- Finds stored state that contradicts itself.
 
--- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that are
--- processed in the meantime.
+-- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
+-- are processed in the meantime.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_suspects()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
 LANGUAGE plpgsql AS $$
@@ -7687,18 +8591,22 @@ BEGIN
               AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
             OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
         CROSS JOIN LATERAL (VALUES
-            (m.state = 'FAILED' AND (c.kind IS NOT NULL OR has_runs AND EXISTS (SELECT FROM @extschema@._inbox_packed_claims(m.message_type, m.idempotence_id) AS k
+            (m.state = 'FAILED'
+                AND (c.kind IS NOT NULL OR has_runs
+                    AND EXISTS (SELECT FROM @extschema@._inbox_packed_claims(m.message_type, m.idempotence_id) AS k
                 WHERE (k.kind = 'consumer') = (i.id IS NULL))),
                 'failed, but claimed'),
             -- A claim in the ring can expire while its message is stored.
-            (m.state <> 'FAILED' AND c.kind IS NULL AND (i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
+            (m.state <> 'FAILED' AND c.kind IS NULL AND (
+                i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
                 m.state || ' without a claim'),
             (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
             (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
-            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL, m.state || ', but inbox_next() cannot find it')
+            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL,
+                m.state || ', but inbox_next() cannot find it')
         ) AS p (is_true, problem)
         WHERE p.is_true;
     FOR instance IN
@@ -7711,7 +8619,8 @@ BEGIN
             SELECT @extschema@._inbox_overdue_reason(declared), m.message_type, m.idempotence_id, m.sequence_instance_id
             FROM @extschema@.sequenced_message m WHERE m.id = ANY (overdue) AND m.state = 'WAITING';
     END LOOP;
-    RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint FROM @extschema@._inbox_ring_problems() AS p;
+    RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint
+        FROM @extschema@._inbox_ring_problems() AS p;
 END $$;
 
 -- Each statement has its own snapshot, because the function is volatile.
@@ -7726,15 +8635,17 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_check IS
-    'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the tables';
--- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because Postgres
--- prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
+    'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the '
+    'tables';
+-- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
+-- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
 LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS boolean
 LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
 
@@ -7742,7 +8653,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
 COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
 
@@ -7764,7 +8677,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@.inbox_fail(
-    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers, "position");
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position");
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'the same for a uuid';
 
@@ -7788,7 +8702,8 @@ BEGIN ATOMIC
     SELECT * FROM @extschema@.inbox_receive(
         message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
 END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id text, context_id uuid,
@@ -7800,7 +8715,8 @@ BEGIN ATOMIC
     SELECT * FROM @extschema@.inbox_receive(
         message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
 END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id uuid, context_id uuid,
@@ -7812,10 +8728,12 @@ BEGIN ATOMIC
     SELECT * FROM @extschema@.inbox_receive(
         message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
 END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS 'the same for a uuid';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
@@ -7845,7 +8763,8 @@ COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
@@ -7875,49 +8794,64 @@ COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint,
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'the same for a uuid';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), error text DEFAULT NULL, type text DEFAULT NULL,
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
+    max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'the same for a uuid';
 -- Without the library there are no counters. The version keeps its label, so that one dashboard serves both editions.
+-- Access: monitor.
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
-    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.6.0'), 1::double precision;
+    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.6.0'),
+        1::double precision;
 END $$;
 -- Metrics for exporters, one row for each sample. Each source of samples has a function. That of the library is in
 -- extension/metrics.sql, with a twin in standalone/metrics.sql.
+-- Access: monitor.
 
--- Reads all stored messages once. A leased message counts as ready or waiting, but not towards the ages: a worker has fetched it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+-- Reads all stored messages once. A leased message counts as ready or waiting, but not towards the ages: a worker has
+-- fetched it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
@@ -7927,7 +8861,8 @@ BEGIN
             FROM @extschema@.inbox_messages m
             GROUP BY 1, 2, 3, 4
             UNION ALL
-            -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own name.
+            -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
+            -- name.
             SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL
             FROM @extschema@.sequence_type s
             LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
@@ -7951,13 +8886,15 @@ BEGIN
         FROM named n
         GROUP BY 1, 2
         UNION ALL
-        SELECT n.age_metric, jsonb_build_object(n.kind, n.name), greatest(date_part('epoch', statement_timestamp() - min(n.since)), 0)
+        SELECT n.age_metric, jsonb_build_object(n.kind, n.name),
+            greatest(date_part('epoch', statement_timestamp() - min(n.since)), 0)
         FROM named n
         WHERE n.age_metric IS NOT NULL
         GROUP BY 1, 2;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
@@ -7972,7 +8909,8 @@ BEGIN
 END $$;
 
 -- Estimates the number of claims. Citus cannot join the catalog with a distributed table, so the runs are read first.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 DECLARE
     runs   integer[];
@@ -7985,20 +8923,24 @@ BEGIN
             -- A crash resets the number of live rows. The estimate from the size survives it.
             SELECT c.relname::text,
                 greatest(pg_stat_get_live_tuples(c.oid),
-                    round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting('block_size')::integer)),
+                    round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting(
+                        'block_size')::integer)),
                 pg_total_relation_size(c.oid)
             FROM pg_class c
-            WHERE c.oid = ANY (ARRAY['@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2',
+            WHERE c.oid = ANY (
+                ARRAY['@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2',
                 '@extschema@.sequential_inbox_idempotence']::regclass[])
             UNION ALL
             SELECT 'packed', packed, sum(pg_total_relation_size('@extschema@.inbox_packed_' || r.id))
             FROM unnest(runs) AS r (id)
             HAVING packed > 0) AS t (name, claims, bytes)
         CROSS JOIN LATERAL (VALUES
-            ('sequential_inbox_claim_table_rows', t.claims), ('sequential_inbox_claim_table_bytes', t.bytes)) AS v (metric, value);
+            ('sequential_inbox_claim_table_rows', t.claims),
+            ('sequential_inbox_claim_table_bytes', t.bytes)) AS v (metric, value);
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples() RETURNS TABLE (metric text, labels jsonb, value double precision)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 DECLARE
     status record;
@@ -8010,45 +8952,63 @@ BEGIN
         FROM (VALUES
             ('sequential_inbox_library_preloaded', status.preloaded::integer),
             ('sequential_inbox_rotations_total', status.rotations),
-            ('sequential_inbox_next_rotation_seconds', coalesce(date_part('epoch', status.next_rotation_at - statement_timestamp()), 0)),
-            ('sequential_inbox_housekeeping_last_run_timestamp_seconds', date_part('epoch', status.last_housekeeping_at)),
+            ('sequential_inbox_next_rotation_seconds',
+                coalesce(date_part('epoch', status.next_rotation_at - statement_timestamp()), 0)),
+            ('sequential_inbox_housekeeping_last_run_timestamp_seconds',
+                date_part('epoch', status.last_housekeeping_at)),
             ('sequential_inbox_housekeeping_last_error_timestamp_seconds', date_part('epoch', status.last_error_at)),
             ('sequential_inbox_housekeeping_failures', coalesce(status.failures, 0))) AS v (metric, value)
         WHERE v.value IS NOT NULL;
 END $$;
 
--- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The scan of a
--- function keeps its rows, so a query for all metrics calls each source once.
+-- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The
+-- scan of a function keeps its rows, so a query for all metrics calls each source once.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_metrics()
 RETURNS TABLE (name text, type text, unit text, help text, labels jsonb, value double precision)
 LANGUAGE sql STABLE PARALLEL UNSAFE ROWS 100
 BEGIN ATOMIC
     SELECT m.name, m.type, m.unit, m.help, s.labels, s.value
     FROM (VALUES
-        (1, 'library', 'sequential_inbox_info', 'info', '', 'Version of the SQL objects, and of the library if there is one.'),
-        (2, 'status', 'sequential_inbox_library_preloaded', 'gauge', '', 'Whether the library is in shared_preload_libraries.'),
+        (1, 'library', 'sequential_inbox_info', 'info', '',
+            'Version of the SQL objects, and of the library if there is one.'),
+        (2, 'status', 'sequential_inbox_library_preloaded', 'gauge', '',
+            'Whether the library is in shared_preload_libraries.'),
         (3, 'message', 'sequential_inbox_messages', 'gauge', '', 'Messages that are waiting or ready.'),
-        (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds', 'How long the oldest waiting message has waited; 0 if there is none.'),
-        (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds', 'How long the oldest ready message has not been fetched; 0 if there is none.'),
+        (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds',
+            'How long the oldest waiting message has waited; 0 if there is none.'),
+        (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds',
+            'How long the oldest ready message has not been fetched; 0 if there is none.'),
         (6, 'message', 'sequential_inbox_dead_letters', 'gauge', '', 'Failed messages that nothing will retry.'),
         (7, 'message', 'sequential_inbox_scheduled_retries', 'gauge', '', 'Failed messages that will be retried.'),
-        (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds', 'How long the oldest retry that is due has not been fetched; 0 if none is due.'),
+        (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds',
+            'How long the oldest retry that is due has not been fetched; 0 if none is due.'),
         (9, 'instance', 'sequential_inbox_instances_open', 'gauge', '', 'Open sequence instances.'),
-        (10, 'instance', 'sequential_inbox_instances_expiring', 'gauge', '', 'Open sequence instances that have used three quarters of their retention.'),
-        (11, 'instance', 'sequential_inbox_instances_expired', 'gauge', '', 'Expired sequence instances that are still kept.'),
+        (10, 'instance', 'sequential_inbox_instances_expiring', 'gauge', '',
+            'Open sequence instances that have used three quarters of their retention.'),
+        (11, 'instance', 'sequential_inbox_instances_expired', 'gauge', '',
+            'Expired sequence instances that are still kept.'),
         (12, 'claim', 'sequential_inbox_claim_table_rows', 'gauge', '', 'Estimated number of claims in a table.'),
-        (13, 'claim', 'sequential_inbox_claim_table_bytes', 'gauge', 'bytes', 'Size of a claim table with its indexes.'),
+        (13, 'claim', 'sequential_inbox_claim_table_bytes', 'gauge', 'bytes',
+            'Size of a claim table with its indexes.'),
         (14, 'status', 'sequential_inbox_rotations_total', 'counter', '', 'Rotations of the claim ring.'),
-        (15, 'status', 'sequential_inbox_next_rotation_seconds', 'gauge', 'seconds', 'Time until the next rotation; negative if it is overdue.'),
-        (16, 'status', 'sequential_inbox_housekeeping_last_run_timestamp_seconds', 'gauge', 'seconds', 'When housekeeping last ran in this database, in Unix time.'),
-        (17, 'status', 'sequential_inbox_housekeeping_last_error_timestamp_seconds', 'gauge', 'seconds', 'When the background worker last failed in this database, in Unix time.'),
-        (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '', 'Failures of the background worker in a row.'),
-        (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '', 'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
-        (20, 'library', 'sequential_inbox_waits_total', 'counter', '', 'Messages that had to wait for another transaction.'),
-        (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds', 'How long messages waited for another transaction.'),
+        (15, 'status', 'sequential_inbox_next_rotation_seconds', 'gauge', 'seconds',
+            'Time until the next rotation; negative if it is overdue.'),
+        (16, 'status', 'sequential_inbox_housekeeping_last_run_timestamp_seconds', 'gauge', 'seconds',
+            'When housekeeping last ran in this database, in Unix time.'),
+        (17, 'status', 'sequential_inbox_housekeeping_last_error_timestamp_seconds', 'gauge', 'seconds',
+            'When the background worker last failed in this database, in Unix time.'),
+        (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '',
+            'Failures of the background worker in a row.'),
+        (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '',
+            'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
+        (20, 'library', 'sequential_inbox_waits_total', 'counter', '',
+            'Messages that had to wait for another transaction.'),
+        (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds',
+            'How long messages waited for another transaction.'),
         (22, 'library', 'sequential_inbox_received_total', 'counter', '', 'Decisions of inbox_receive.'),
         (23, 'library', 'sequential_inbox_released_total', 'counter', '', 'Messages that inbox_next returned.'),
-        (24, 'library', 'sequential_inbox_retried_total', 'counter', '', 'Messages that inbox_next returned after a failure.'),
+        (24, 'library', 'sequential_inbox_retried_total', 'counter', '',
+            'Messages that inbox_next returned after a failure.'),
         (25, 'library', 'sequential_inbox_failures_total', 'counter', '', 'Recorded failures.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
@@ -8067,7 +9027,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
-    IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE') THEN
+    IF NOT pg_has_role(
+        (SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE')
+    THEN
         RAISE insufficient_privilege USING
             MESSAGE = 'only the owner of the inbox can reset it',
             DETAIL = 'A reset deletes all claims and stored messages.',
@@ -8077,21 +9039,24 @@ BEGIN
     EXECUTE (
         SELECT 'TRUNCATE ' || string_agg(to_regclass('@extschema@.' || r.name)::text, ', ')
         FROM @extschema@._inbox_relations() r WHERE r.holds = 'state');
-    INSERT INTO @extschema@.inbox_claim_ring (generation, sealed_at, oldest_sealed_at) VALUES (0, '-infinity', '-infinity');
+    INSERT INTO @extschema@.inbox_claim_ring (generation, sealed_at, oldest_sealed_at)
+    VALUES (0, '-infinity', '-infinity');
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_reset() IS
     'for tests: forgets all claims, messages and sequence instances, and keeps declarations, settings and privileges';
-
 -- Access. The functions run with the privileges of their caller, and PUBLIC has none.
 
--- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new name.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text) RETURNS TABLE (privilege text, target text, added_with text)
+-- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new
+-- name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text)
+RETURNS TABLE (privilege text, target text, added_with text)
 LANGUAGE sql STABLE AS $$
     SELECT concat(coalesce(r.privilege, 'EXECUTE'), ' (' || quote_ident(r.column_name) || ')'), o.target,
         coalesce(r.added_with, concat(o.name, '.' || r.column_name))
     FROM @extschema@._inbox_objects() o
     LEFT JOIN @extschema@._inbox_relation_privileges() r ON r.name = o.name AND o.catalog = 'pg_class'::regclass
-    WHERE coalesce(o.access, r.access) IN ($1, 'any') OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
+    WHERE coalesce(o.access, r.access) IN ($1, 'any')
+        OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
 $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
@@ -8114,13 +9079,15 @@ BEGIN
         SELECT FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
         WHERE p.oid = '@extschema@.inbox_skip(bigint)'::regprocedure AND a.grantee = role AND a.grantee <> p.proowner)
     THEN
-        FOREACH privilege IN ARRAY ARRAY(SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges('operator') p) LOOP
+        FOREACH privilege IN ARRAY ARRAY(
+            SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges('operator') p) LOOP
             EXECUTE format('REVOKE %s FROM %s', privilege, role);
         END LOOP;
         RAISE NOTICE 'role % is now a %, and no longer an operator', role, access USING
             HINT = 'The access ''operator'' includes the other two. Grant it again to undo this.';
     END IF;
-    FOREACH privilege IN ARRAY ARRAY(SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
+    FOREACH privilege IN ARRAY ARRAY(
+        SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
         EXECUTE format('GRANT %s TO %s', privilege, role);
     END LOOP;
     -- Everybody can use the schema public. A grant on it would outlive the inbox and prevent DROP ROLE.
@@ -8129,10 +9096,10 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
-
 -- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
 
--- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script has dropped.
+-- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script
+-- has dropped.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_former_objects()
 RETURNS TABLE (catalog oid, id oid, name name, column_name name, owner oid, acl aclitem[])
 LANGUAGE sql STABLE AS $$
@@ -8152,7 +9119,8 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Which access each role had. Three privileges of every version show it, so a single extra grant does not.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses() RETURNS TABLE (grantee oid, access text, is_grantable boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses()
+RETURNS TABLE (grantee oid, access text, is_grantable boolean)
 LANGUAGE sql STABLE AS $$
     SELECT g.grantee, m.access, bool_and(g.is_grantable)
     FROM (VALUES
@@ -8188,7 +9156,8 @@ $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_grantee(id oid) RETURNS text
 LANGUAGE sql STABLE RETURN CASE id WHEN 0 THEN 'PUBLIC' ELSE id::regrole::text END;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(grantee oid, privilege text, target text, is_grantable boolean)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(
+    grantee oid, privilege text, target text, is_grantable boolean)
 RETURNS text
 LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
     privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
@@ -8201,7 +9170,8 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     had_access AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_accesses()),
     object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
     -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
-    known (name) AS (SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    known (name) AS (
+        SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
     -- A role that could run internal functions needs those behind each public function that it may call.
     insider AS (
         SELECT h.grantee, h.is_grantable FROM had h JOIN object o ON o.name = h.name AND o.is_internal
@@ -8230,8 +9200,8 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
         SELECT * FROM @extschema@._inbox_grants()) AS m
 $$;
 
--- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default privileges say.
--- So is a function that was restored without its privileges.
+-- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default
+-- privileges say. So is a function that was restored without its privileges.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -8239,7 +9209,8 @@ DECLARE
 BEGIN
     PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: Postgres has quoted the names
     FOR statement IN
-        SELECT format('REVOKE ALL ON %s FROM %s', g.target, string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
+        SELECT format('REVOKE ALL ON %s FROM %s', g.target,
+            string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
         FROM @extschema@._inbox_grants() g
         WHERE @extschema@._inbox_grantee(g.grantee) IN ('PUBLIC', 'anon', 'authenticated') AND g.target IN (
             SELECT o.target FROM @extschema@._inbox_objects() o
@@ -8271,19 +9242,19 @@ BEGIN
             HINT = 'If that is not intended, revoke their privileges as docs/security.md describes.';
     END IF;
 END $$;
-
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.
 --
--- A function with a SET clause is an entry point. Each session plans each of its statements once, and never plans to read a whole
--- table: a table that is small now can be large in a minute.
+-- A function with a SET clause is an entry point. Each session plans each of its statements once, and never plans to
+-- read a whole table: a table that is small now can be large in a minute.
 DO $$
 DECLARE
-    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message needs do
-    -- without "jit = off", because a setting takes time, too. They read few rows.
+    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message
+    -- needs do without "jit = off", because a setting takes time, too. They read few rows.
     frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
         _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims, _inbox_insert_new_claims, _inbox_insert_plain_claims}';
+    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
+        _inbox_insert_new_claims, _inbox_insert_plain_claims}';
     listed   record;
 BEGIN
     FOR listed IN
@@ -8305,7 +9276,6 @@ BEGIN
     END LOOP;
     PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
 END $$;
-
 -- If a superuser or a member of the owner's role upgrades the inbox, the new objects belong to the owner too.
 DO $$
 DECLARE
@@ -8326,7 +9296,8 @@ BEGIN
     END LOOP;
     PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
-$script$, '@extschema@', home), replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
+$script$, '@extschema@', home),
+replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP
         EXECUTE statement;

@@ -126,6 +126,9 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
     was_stream    boolean NOT NULL,
     PRIMARY KEY (sequence_name, message_type)
 );
+ALTER TABLE @extschema@.sequence_former_type
+    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now();
+COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS 'when the type was last declared';
 COMMENT ON TABLE @extschema@.sequence_former_type IS
     'Message types of earlier declarations, so that a redeclaration does not make known ids new';
 COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
@@ -133,6 +136,14 @@ COMMENT ON COLUMN @extschema@.sequence_former_type.message_type IS 'the type und
 COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS
     'it had no types, and claimed all messages under its own name';
 COMMENT ON COLUMN @extschema@.sequence_former_type.was_stream IS 'the ring may have its claims';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_paused_consumer (
+    consumer  text COLLATE "C" PRIMARY KEY,
+    paused_at timestamptz NOT NULL DEFAULT clock_timestamp()
+);
+COMMENT ON TABLE @extschema@.inbox_paused_consumer IS 'Paused consumers, written by inbox_pause()';
+COMMENT ON COLUMN @extschema@.inbox_paused_consumer.consumer IS 'a plain consumer or a sequence';
+COMMENT ON COLUMN @extschema@.inbox_paused_consumer.paused_at IS 'since when it is paused';
 
 -- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
 -- leaves room on the page for the UPDATE of every received message.
@@ -149,6 +160,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     processed_ahead    bigint[] NOT NULL DEFAULT '{}',
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
+ALTER TABLE @extschema@.sequence_instance
+    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
 -- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
 -- not imply the predicate.
@@ -171,6 +184,8 @@ COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
     'position ordering: the position that is processed next';
 COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
+COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
+    'position ordering: positions before next_position that were not processed';
 COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
 COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';

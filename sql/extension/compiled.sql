@@ -47,6 +47,18 @@ COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, js
     'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
     'in_flight';
 
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_take_message(
+    consumer, id, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
+    'for later';
+
 -- Does _inbox_find_in_ring(). NULL: SQL must do it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_find_5_wrapper';

@@ -34,6 +34,7 @@ BEGIN
 END $$;
 
 SELECT pg_extension_config_dump('@extschema@.inbox_setting', '');
+SELECT pg_extension_config_dump('@extschema@.inbox_paused_consumer', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_type', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_message_type', '');
 SELECT pg_extension_config_dump('@extschema@.sequence_former_type', '');

@@ -15,7 +15,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
     ('both', 'nothing',
         '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
-    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status}'),
+    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
@@ -37,6 +37,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim,
         _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
+    ('any', 'SELECT', '{inbox_paused_consumer}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -54,6 +55,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'INSERT UPDATE', '{sequence_former_type}', NULL),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
+    ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
     ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),

@@ -62,11 +62,10 @@ BEGIN
     RETURN decision = 'process';
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+-- inbox_take() without its defaults. The library calls this for all that it does not do itself.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
+    consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
+    headers jsonb, payload_text text)
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
@@ -84,9 +83,6 @@ BEGIN
         @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers),
         bytes));
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
-    'for later';
 
 -- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the
 -- next transaction that has the lock gives it its place. Only the resend of a failed message waits, because it already

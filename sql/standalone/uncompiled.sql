@@ -74,6 +74,18 @@ COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, js
     'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
     'in_flight';
 
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_take_message(
+    consumer, id, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
+    'for later';
+
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
