@@ -1,4 +1,4 @@
-//! The consumer: one message, one transaction.
+//! The consumer and its settings.
 
 use std::{
     collections::BTreeSet,
@@ -8,15 +8,6 @@ use std::{
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-
-use crate::{
-    Begun, Connection, Error, InstanceNumber, Message, Outcome, Status, Work,
-    driver::Driver,
-    inbox::{
-        self,
-        protocol::{self, Scope},
-    },
-};
 
 /// Decides which SQL functions get the messages of the broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +39,10 @@ pub struct Consumer {
     pub(crate) kind: Kind,
     /// Message types that are known to belong to the sequence.
     pub(crate) types: Arc<Mutex<BTreeSet<String>>>,
+    /// Whether a batch is sorted by context, so that handlers lock their own rows in one order.
+    pub(crate) sorts_batches: bool,
+    /// Whether a handler's conflict with another transaction uses an attempt.
+    pub(crate) counts_conflicts: bool,
     pub(crate) schema: Option<String>,
     pub(crate) give_up_after: u32,
     pub(crate) retry_after: Duration,
@@ -75,6 +70,8 @@ impl Consumer {
             name: name.into(),
             kind: Kind::Protocol,
             types: Arc::default(),
+            sorts_batches: false,
+            counts_conflicts: false,
             schema: None,
             give_up_after: 10,
             retry_after: Duration::from_secs(10),
@@ -84,30 +81,6 @@ impl Consumer {
             drain_limit: usize::MAX,
             stop: CancellationToken::new(),
             wake: Arc::default(),
-        }
-    }
-
-    /// Creates a consumer that processes each message once, in any order, and lets the broker drive
-    /// the retries.
-    ///
-    /// Unlike with [`new`](Self::new), a redelivery retries a failed message at once, and an invalid
-    /// message is an [`Error::InvalidMessage`].
-    pub fn plain(name: impl Into<String>) -> Self {
-        Self {
-            kind: Kind::Plain,
-            ..Self::new(name)
-        }
-    }
-
-    /// Does the same as [`plain`](Self::plain) for a declared sequence, whose messages it processes
-    /// in order. After each message, it drains the stored ones that have waited for it.
-    ///
-    /// Messages without a context have no place in the order, and are only deduplicated. If the
-    /// sequence declares no types, use its name as the message type.
-    pub fn sequence(name: impl Into<String>) -> Self {
-        Self {
-            kind: Kind::Sequence,
-            ..Self::new(name)
         }
     }
 
@@ -177,151 +150,5 @@ impl Consumer {
     pub fn stop_with(mut self, token: CancellationToken) -> Self {
         self.stop = token;
         self
-    }
-
-    /// Opens a transaction and claims or receives the message in it.
-    ///
-    /// Returns the open transaction if it is your turn to process the message. In all other cases
-    /// it has committed already, and you can acknowledge the message.
-    ///
-    /// ```no_run
-    /// use sequential_inbox_client::{Begun, Consumer, Message, Outcome};
-    ///
-    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let billing = Consumer::plain("billing");
-    /// let message = Message::new("order.placed", "evt-7", b"{}");
-    ///
-    /// if let Begun::Work(work) = billing.begin(&mut client, &message).await? {
-    ///     work.execute("UPDATE account SET balance = balance - 10", &[]).await?;
-    ///     work.commit().await?;
-    /// }
-    /// // Acknowledge the message here.
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// If your code fails, the transaction rolls back. Call [`fail`](Self::fail) then, or let the
-    /// broker deliver the message again.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. Do not acknowledge the message.
-    pub async fn begin<'c, C, P>(
-        &self,
-        connection: &'c mut C,
-        message: &Message<'_>,
-    ) -> Result<Begun<'c, C::Driver>, Error>
-    where
-        C: Connection<P>,
-    {
-        let (mut work, outcomes) = self
-            .open(connection.driver(), &[self.delivery(message)])
-            .await?;
-        work.outcome = outcomes[0].clone();
-        Ok(match work.outcome.status {
-            Status::Processed => Begun::Work(work),
-            _ => Begun::Done(work.commit().await?),
-        })
-    }
-
-    /// Opens a transaction and takes the next stored message of this consumer: one that was
-    /// released, one that is due after a failure, or one that an operator retries. Returns `None`
-    /// if there is none.
-    ///
-    /// With an instance, only its messages are considered. Pass [`Outcome::released`] to process
-    /// what your message has released.
-    ///
-    /// ```no_run
-    /// use sequential_inbox_client::Consumer;
-    ///
-    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let orders = Consumer::sequence("orders");
-    /// while let Some((work, message)) = orders.next(&mut client, None).await? {
-    ///     work.execute("INSERT INTO shipment VALUES ($1)", &[&message.id]).await?;
-    ///     work.commit().await?;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// If your code fails, call [`fail`](Self::fail). Otherwise the failure is not recorded.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`].
-    pub async fn next<'c, C, P>(
-        &self,
-        connection: &'c mut C,
-        instance: Option<InstanceNumber>,
-    ) -> Result<Option<(Work<'c, C::Driver>, Message<'static>)>, Error>
-    where
-        C: Connection<P>,
-    {
-        if self.kind == Kind::Protocol && instance.is_none() {
-            return self.next_polled(connection.driver()).await;
-        }
-        let mut work = Work::begin(connection.driver()).await?;
-        let next = self
-            .call(&mut work, inbox::next(&self.name, instance))
-            .await?;
-        let Some(next) = next else {
-            // The call may have changed what other messages wait for.
-            work.commit().await?;
-            return Ok(None);
-        };
-        work.outcome.released = next.released;
-        Ok(Some((work, next.message)))
-    }
-
-    /// Polls in the transaction of the handler, so that a dropped [`Work`] leaves no lease behind.
-    async fn next_polled<'c, D: Driver>(
-        &self,
-        connection: &'c mut D,
-    ) -> Result<Option<(Work<'c, D>, Message<'static>)>, Error> {
-        let mut work = Work::begin(connection).await?;
-        while let Some(polled) = protocol::poll(self, 1, Scope::All)
-            .run(work.handle())
-            .await?
-            .pop()
-        {
-            if self.take(&mut work, &[polled.delivery()]).await?[0].status == Status::Processed {
-                return Ok(Some((work, polled.message)));
-            }
-        }
-        work.commit().await?;
-        Ok(None)
-    }
-
-    /// Records that a message has failed, with its payload. Call it after the transaction has been
-    /// rolled back.
-    ///
-    /// Returns `None` if the message will be retried. If it is now a dead letter, or if somebody
-    /// else has processed it, returns the outcome, and you can acknowledge the message.
-    ///
-    /// ```no_run
-    /// # use sequential_inbox_client::{Consumer, Message};
-    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (billing, message) = (Consumer::plain("billing"), Message::new("a", "b", b"c"));
-    /// if billing.fail(&mut client, &message, "the bank is closed").await?.is_some() {
-    ///     // Acknowledge the message.
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. The failure is not recorded.
-    pub async fn fail<C, P>(
-        &self,
-        connection: &mut C,
-        message: &Message<'_>,
-        error: &str,
-    ) -> Result<Option<Outcome>, Error>
-    where
-        C: Connection<P>,
-    {
-        self.record_failure(connection.driver(), self.delivery(message), error, None)
-            .await
     }
 }

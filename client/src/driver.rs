@@ -4,7 +4,7 @@ use std::{borrow::Cow, marker::PhantomData, ops::DerefMut};
 
 use futures_util::future::BoxFuture;
 
-use crate::Error;
+use crate::error::Error;
 
 #[cfg(feature = "sqlx")]
 mod sqlx;

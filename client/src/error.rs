@@ -5,8 +5,6 @@ use std::{error::Error as StdError, iter::successors, time::Duration};
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time;
 
-use crate::Message;
-
 /// The error of a handler. The operator `?` converts any error into it.
 pub type HandlerError = Box<dyn StdError + Send + Sync>;
 
@@ -62,7 +60,7 @@ impl Error {
         }
     }
 
-    /// Returns the name that the handler has given with [`Message::failed`], and the error without it.
+    /// Returns the name that the handler has given with `Message::failed`, and the error without it.
     pub(crate) fn split_name(self) -> (Option<Name>, Self) {
         let Self::Handler { source, .. } = self else {
             return (None, self);
@@ -129,22 +127,12 @@ fn why_not_recorded(error: &Option<Box<Error>>) -> String {
 /// Identifies a message within a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Name {
-    message_type: String,
-    id: String,
-    context: Option<String>,
+    pub(crate) message_type: String,
+    pub(crate) id: String,
+    pub(crate) context: Option<String>,
 }
 
-impl Name {
-    pub(crate) fn of(message: &Message<'_>) -> Self {
-        Self {
-            message_type: message.message_type.to_string(),
-            id: message.id.to_string(),
-            context: message.context.as_deref().map(str::to_owned),
-        }
-    }
-}
-
-/// The error that [`Message::failed`] returns.
+/// The error that `Message::failed` returns.
 #[derive(Debug, thiserror::Error)]
 #[error("{source}")]
 pub(crate) struct NamedError {

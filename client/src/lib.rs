@@ -5,14 +5,17 @@
 #[cfg(not(any(feature = "tokio-postgres", feature = "sqlx")))]
 compile_error!("enable the feature `tokio-postgres` or `sqlx`");
 
+mod begin;
 mod consumer;
 mod delivery;
 mod driver;
 mod error;
 pub mod inbox;
+mod lower;
 mod message;
 mod outcome;
 mod process;
+mod protocol;
 mod put;
 mod run;
 mod sweep;
@@ -24,6 +27,6 @@ pub use crate::{
     error::{Error, HandlerError},
     message::{InstanceNumber, Message, RecordNumber},
     outcome::{Begun, Outcome, Status, Work},
-    process::{Handle, HandlerFuture},
-    sweep::Swept,
+    protocol::Swept,
+    run::{Handle, HandlerFuture},
 };

@@ -6,9 +6,9 @@ use std::{
 };
 
 use crate::{
-    Error, InstanceNumber,
     driver::{CHECK_TRANSACTION, Driver},
-    inbox::{Decision, Received},
+    error::Error,
+    message::InstanceNumber,
 };
 
 /// What [`Consumer::begin`](crate::Consumer::begin) returns.
@@ -102,34 +102,20 @@ impl Outcome {
         }
     }
 
-    pub(crate) fn of_claim(is_claimed: bool) -> Self {
-        Self::new(if is_claimed {
-            Status::Processed
-        } else {
-            Status::Duplicate
-        })
-    }
-
-    pub(crate) fn of_take(is_taken: bool) -> Self {
-        Self::new(if is_taken {
-            Status::Processed
-        } else {
-            Status::NotTaken
-        })
-    }
-
-    pub(crate) fn of_received(received: Received) -> Self {
+    pub(crate) fn dead_letter(reason: &str) -> Self {
         Self {
-            status: match received.decision {
-                Decision::Process => Status::Processed,
-                Decision::Buffered => Status::Buffered,
-                Decision::Rejected => Status::Rejected,
-                // The others need a message without a context, or a call that does not wait.
-                _ => Status::Duplicate,
-            },
-            reason: received.reason,
-            released: received.instance.filter(|_| received.released),
+            reason: Some(reason.to_owned()),
+            ..Self::new(Status::DeadLetter)
         }
+    }
+
+    /// Returns `Processed` if the handler must run now.
+    pub(crate) fn processed_or(is_turn: bool, otherwise: Status) -> Self {
+        Self::new(if is_turn {
+            Status::Processed
+        } else {
+            otherwise
+        })
     }
 }
 

@@ -1,26 +1,16 @@
 //! The consumer with a handler.
 
-use std::collections::BTreeSet;
-
-use futures_util::future::BoxFuture;
-use tracing::warn;
-
 use crate::{
-    Connection, Consumer, Error, HandlerError, Message, Outcome,
-    driver::Driver,
-    inbox::protocol::{BATCH_LIMIT, Scope},
-    run::{Run, one_by_one},
-    sweep::BATCH_SIZE,
+    consumer::Consumer,
+    driver::Connection,
+    error::Error,
+    message::Message,
+    outcome::Outcome,
+    run::{Handle, HandlerFuture, Run, one_by_one},
 };
 
-/// What a handler returns: `Box::pin(async { … })`.
-pub type HandlerFuture<'t> = BoxFuture<'t, Result<(), HandlerError>>;
-
-/// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
-pub type Handle<'t, C, P> = <<C as Connection<P>>::Driver as Driver>::Handle<'t>;
-
 impl Consumer {
-    /// Processes a message: opens a transaction, claims or receives the message, calls the handler
+    /// Processes a message: opens a transaction, takes the message, calls the handler
     /// and commits.
     ///
     /// If this returns an outcome, acknowledge the message. If it returns an error, let the broker
@@ -39,7 +29,7 @@ impl Consumer {
     /// use sequential_inbox_client::{Consumer, Message};
     ///
     /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let billing = Consumer::plain("billing");
+    /// let billing = Consumer::new("billing");
     /// let message = Message::new("order.placed", "evt-7", b"{}");
     /// let fee = 10;
     /// billing
@@ -71,10 +61,10 @@ impl Consumer {
         F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
     {
         let handler = one_by_one::<C::Driver, _>(handler);
-        let mut run = Run::new(self, connection.driver(), handler);
-        let outcome = run.one(self.delivery(message)).await?;
+        let mut run = Run::new(self, self.level(), connection.driver(), handler);
+        let outcome = run.one(&run.level.delivery(self, message)).await?;
         if let Some(instance) = outcome.released {
-            self.log_drain(run.drain(instance).await.err());
+            run.drain(instance).await;
         }
         Ok(outcome)
     }
@@ -95,7 +85,7 @@ impl Consumer {
     /// use sequential_inbox_client::{Consumer, Message};
     ///
     /// # async fn example(mut client: tokio_postgres::Client) {
-    /// let billing = Consumer::plain("billing");
+    /// let billing = Consumer::new("billing");
     /// let messages = [Message::new("paid", "evt-7", b"{}"), Message::new("paid", "evt-8", b"{}")];
     /// let results = billing
     ///     .process_batch(&mut client, &messages, |transaction, messages| {
@@ -119,28 +109,13 @@ impl Consumer {
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
     {
-        let deliveries: Vec<_> = messages.iter().map(|it| self.delivery(it)).collect();
-        let mut run = Run::new(self, connection.driver(), handler);
-        let results = run.batch(&deliveries).await;
-        let released: BTreeSet<&str> = deliveries
+        let mut run = Run::new(self, self.level(), connection.driver(), handler);
+        let batch: Vec<_> = messages
             .iter()
-            .zip(&results)
-            .filter_map(|(delivery, result)| result.as_ref().ok()?.released.and(delivery.context))
+            .map(|it| run.level.delivery(self, it))
             .collect();
-        for contexts in Vec::from_iter(released).chunks(BATCH_LIMIT) {
-            match run.sweep(BATCH_SIZE, Scope::Contexts(contexts)).await {
-                Ok(swept) if swept.more => break,
-                swept => self.log_drain(swept.err()),
-            }
-        }
+        let results = run.batch(&batch).await;
+        run.drain_contexts(&batch, &results).await;
         results
-    }
-
-    /// The caller's own messages are committed, so a failed drain is not its error.
-    fn log_drain(&self, error: Option<Error>) {
-        if let Some(error) = error {
-            let (consumer, sqlstate) = (&*self.name, error.sqlstate());
-            warn!(consumer, sqlstate, "released messages are left to a sweep");
-        }
     }
 }

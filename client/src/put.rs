@@ -3,10 +3,14 @@
 use std::slice;
 
 use crate::{
-    Connection, Consumer, Error, Message, Status,
-    consumer::Kind,
-    delivery::may_be_invalid,
-    inbox::protocol::{self, BATCH_LIMIT},
+    consumer::{Consumer, Kind},
+    delivery::BATCH_LIMIT,
+    driver::Connection,
+    error::Error,
+    inbox::protocol::put_all,
+    message::Message,
+    outcome::Status,
+    protocol::may_be_invalid,
 };
 
 impl Consumer {
@@ -40,18 +44,23 @@ impl Consumer {
     where
         C: Connection<P>,
     {
-        let connection = connection.driver();
-        let batch: Vec<_> = messages.iter().map(|it| self.delivery(it)).collect();
+        let (level, connection) = (self.level(), connection.driver());
+        let deliveries: Vec<_> = messages.iter().map(|it| level.delivery(self, it)).collect();
+        let batch = Vec::from_iter(&deliveries);
         let mut parts: Vec<_> = batch.chunks(BATCH_LIMIT).rev().collect();
         let mut are_new = Vec::with_capacity(batch.len());
         while let Some(part) = parts.pop() {
-            match self.autocommit(connection, protocol::put(self, part)).await {
+            match self
+                .qualify(put_all(&self.name, part))
+                .autocommit(connection)
+                .await
+            {
                 Ok(results) => are_new.extend(results),
-                Err(error) if self.kind != Kind::Protocol || !may_be_invalid(error.sqlstate()) => {
-                    return Err(error);
+                Err(error) if self.kind != Kind::Protocol || !may_be_invalid(&error) => {
+                    return Err(self.classify(error));
                 }
                 Err(error) if part.len() == 1 => {
-                    let outcome = self.record(connection, part[0], error).await?;
+                    let outcome = self.record(level, connection, part[0], error).await?;
                     are_new.push(outcome.status == Status::DeadLetter);
                 }
                 Err(_) => parts.extend(part.chunks(part.len().div_ceil(2)).rev()),

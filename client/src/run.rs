@@ -6,21 +6,78 @@ use std::{
     panic::AssertUnwindSafe,
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time;
 use tracing::{Instrument, debug, error, info_span, warn};
 
 use crate::{
-    Consumer, Error, HandlerFuture, Message, Outcome, Status, Work,
-    consumer::Kind,
-    delivery::{Delivery, may_be_invalid},
-    driver::{Driver, Executor, Value},
-    error::{Conflicts, Name, with_causes},
+    consumer::Consumer,
+    delivery::{BATCH_LIMIT, Delivery},
+    driver::{Connection, Driver, Executor, Value},
+    error::{Conflicts, Error, HandlerError, with_causes},
+    message::Message,
+    outcome::{Outcome, Status, Work},
 };
+
+/// What a handler returns: `Box::pin(async { … })`.
+pub type HandlerFuture<'t> = BoxFuture<'t, Result<(), HandlerError>>;
+
+/// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
+pub type Handle<'t, C, P> = <<C as Connection<P>>::Driver as Driver>::Handle<'t>;
+
+/// The inbox gets no more characters of an error's text.
+const LONGEST_ERROR: usize = 8_000;
 
 /// After a failure, the rest of a batch is taken again. A longer rest is halved, because otherwise
 /// the work would be quadratic when all messages fail.
 const LONGEST_REST: usize = 128;
+
+/// The SQL functions that decide about messages and count their failures.
+pub(crate) trait Level<D: Driver>: Sync {
+    /// Returns what these functions are told about a message from the broker.
+    fn delivery<'a, 'm>(&self, consumer: &Consumer, message: &'a Message<'m>) -> Delivery<'a, 'm>;
+
+    /// Returns the outcome that each message has if the transaction commits.
+    fn decide<'f>(
+        &self,
+        consumer: &'f Consumer,
+        work: &'f mut Work<'_, D>,
+        batch: &'f [&Delivery<'_, '_>],
+    ) -> BoxFuture<'f, Result<Vec<Outcome>, Error>>;
+
+    /// Lets the inbox count a failure. Returns `None` if it will retry the message.
+    fn record_failure<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        failure: &'f Failure,
+    ) -> BoxFuture<'f, Result<Option<Outcome>, Error>>;
+
+    /// Stores a message whose transaction has failed outside the handler, or returns the error.
+    fn set_aside<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        error: Error,
+    ) -> BoxFuture<'f, Result<Outcome, Error>>;
+}
+
+/// Why a message was not processed, as the inbox stores it.
+pub(crate) struct Failure {
+    pub(crate) text: String,
+    pub(crate) sqlstate: Option<String>,
+}
+
+impl Failure {
+    pub(crate) fn new(text: &str, sqlstate: Option<&str>) -> Self {
+        Self {
+            text: text.chars().take(LONGEST_ERROR).collect(),
+            sqlstate: sqlstate.map(str::to_owned),
+        }
+    }
+}
 
 /// What is left to do for a batch. The numbers are places in the batch.
 enum Step {
@@ -39,8 +96,9 @@ where
 }
 
 /// A consumer with a connection and a handler.
-pub(crate) struct Run<'r, D, F> {
+pub(crate) struct Run<'r, D: Driver, F> {
     pub(crate) consumer: &'r Consumer,
+    pub(crate) level: &'r dyn Level<D>,
     pub(crate) connection: &'r mut D,
     pub(crate) handler: F,
 }
@@ -50,16 +108,22 @@ where
     D: Driver,
     F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
 {
-    pub(crate) fn new(consumer: &'r Consumer, connection: &'r mut D, handler: F) -> Self {
+    pub(crate) fn new(
+        consumer: &'r Consumer,
+        level: &'r dyn Level<D>,
+        connection: &'r mut D,
+        handler: F,
+    ) -> Self {
         Self {
             consumer,
+            level,
             connection,
             handler,
         }
     }
 
     /// Processes a message, or records its failure.
-    pub(crate) async fn one(&mut self, delivery: Delivery<'_, 'm>) -> Result<Outcome, Error> {
+    pub(crate) async fn one(&mut self, delivery: &Delivery<'_, 'm>) -> Result<Outcome, Error> {
         match self.attempt(&[delivery]).await {
             Ok(mut outcomes) => Ok(outcomes.swap_remove(0)),
             Err(error) => self.record(delivery, error).await,
@@ -72,8 +136,7 @@ where
         batch: &[Delivery<'_, 'm>],
     ) -> Vec<Result<Outcome, Error>> {
         let mut all: Vec<usize> = (0..batch.len()).collect();
-        if self.consumer.kind != Kind::Protocol {
-            // These handlers may rely on it to lock their own rows in the same order in every batch.
+        if self.consumer.sorts_batches {
             all.sort_by_key(|&place| &batch[place].message.context);
         }
         let mut steps = vec![Step::Attempt(all)];
@@ -82,11 +145,16 @@ where
         // of those, so it would let later ones overtake.
         let mut stuck = BTreeSet::new();
         while let Some(step) = steps.pop() {
-            let is_stuck = |place: usize| batch[place].context.is_some_and(|it| stuck.contains(it));
+            let is_stuck = |place: usize| {
+                batch[place]
+                    .context
+                    .as_ref()
+                    .is_some_and(|it| stuck.contains(it))
+            };
             match step {
                 Step::Attempt(mut places) => {
                     places.retain(|&place| !is_stuck(place));
-                    let part: Vec<_> = places.iter().map(|&place| batch[place]).collect();
+                    let part: Vec<_> = places.iter().map(|&place| &batch[place]).collect();
                     match self.attempt(&part).await {
                         Ok(done) => {
                             results.extend(places.into_iter().zip(done.into_iter().map(Ok)))
@@ -96,12 +164,12 @@ where
                 }
                 Step::Record(place, _) if is_stuck(place) => {}
                 Step::Record(place, error) => {
-                    let result = self.record(batch[place], error).await;
+                    let result = self.record(&batch[place], error).await;
                     if let Err(error) = &result
                         && !error.is_stored()
                         && !matches!(error, Error::InvalidMessage(_))
                     {
-                        stuck.extend(batch[place].context);
+                        stuck.extend(&batch[place].context);
                     }
                     results.insert(place, result);
                 }
@@ -118,7 +186,7 @@ where
     }
 
     /// Processes messages in one transaction, which runs again after a conflict.
-    async fn attempt(&mut self, part: &[Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
+    async fn attempt(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
         if part.is_empty() {
             return Ok(Vec::new());
         }
@@ -131,8 +199,11 @@ where
         }
     }
 
-    async fn transaction(&mut self, part: &[Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
-        let (work, outcomes) = self.consumer.open(self.connection, part).await?;
+    async fn transaction(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
+        let (work, outcomes) = self
+            .consumer
+            .open(self.level, self.connection, part)
+            .await?;
         let taken: Vec<_> = part
             .iter()
             .zip(&outcomes)
@@ -151,10 +222,12 @@ where
 
     pub(crate) async fn record(
         &mut self,
-        delivery: Delivery<'_, 'm>,
+        delivery: &Delivery<'_, 'm>,
         error: Error,
     ) -> Result<Outcome, Error> {
-        self.consumer.record(self.connection, delivery, error).await
+        self.consumer
+            .record(self.level, self.connection, delivery, error)
+            .await
     }
 }
 
@@ -164,10 +237,7 @@ fn split(batch: &[Delivery<'_, '_>], part: &[usize], error: Error) -> Vec<Step> 
         return vec![Step::Record(place, error)];
     }
     let (name, error) = error.split_name();
-    let named = name.and_then(|name| {
-        part.iter()
-            .position(|&it| Name::of(batch[it].message) == name)
-    });
+    let named = name.and_then(|name| part.iter().position(|&it| batch[it].message.name() == name));
     let Some(named) = named else {
         return halves(part).into();
     };
@@ -175,10 +245,10 @@ fn split(batch: &[Delivery<'_, '_>], part: &[usize], error: Error) -> Vec<Step> 
     // Other contexts can join the successors, which often saves a transaction. They do so only
     // once, so that their handler does not run again for each further failure.
     let (failed, is_first_failure) = (part[named], part.len() == batch.len());
-    let context = batch[failed].context;
+    let context = &batch[failed].context;
     let (before, mut rest): (Vec<usize>, Vec<usize>) = part[..named]
         .iter()
-        .partition(|&&it| !is_first_failure || context.is_some() && batch[it].context == context);
+        .partition(|&&it| !is_first_failure || context.is_some() && batch[it].context == *context);
     rest.extend(&part[named + 1..]);
     let mut steps = vec![Step::Attempt(before), Step::Record(failed, error)];
     if rest.len() > LONGEST_REST {
@@ -239,29 +309,40 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("unknown reason")
 }
 
-/// Whether another transaction was in the way. The inbox then ends the lease, and counts no attempt.
-fn is_contention(sqlstate: Option<&str>) -> bool {
-    matches!(sqlstate, Some("40001" | "40P01" | "55P03"))
-}
-
 impl Consumer {
+    /// Opens a transaction and asks the inbox about each message.
+    pub(crate) async fn open<'c, D: Driver>(
+        &self,
+        level: &dyn Level<D>,
+        connection: &'c mut D,
+        batch: &[&Delivery<'_, '_>],
+    ) -> Result<(Work<'c, D>, Vec<Outcome>), Error> {
+        let mut work = Work::begin(connection).await?;
+        let mut outcomes = Vec::with_capacity(batch.len());
+        for part in batch.chunks(BATCH_LIMIT) {
+            outcomes.extend(level.decide(self, &mut work, part).await?);
+        }
+        Ok((work, outcomes))
+    }
+
     /// Records why a message was not processed. Returns an outcome if it is not going to be retried.
     pub(crate) async fn record<D: Driver>(
         &self,
+        level: &dyn Level<D>,
         connection: &mut D,
-        delivery: Delivery<'_, '_>,
+        delivery: &Delivery<'_, '_>,
         error: Error,
     ) -> Result<Outcome, Error> {
         let (_, error) = error.split_name();
-        let sqlstate = error.sqlstate().map(str::to_owned);
-        let sqlstate = sqlstate.as_deref();
+        let sqlstate = error
+            .sqlstate()
+            .filter(|_| !self.counts_conflicts)
+            .map(str::to_owned);
         let result = match error {
             Error::Handler { source, .. } => {
-                // Without a SQLSTATE, a conflict counts as an attempt, too.
-                let sqlstate = sqlstate.filter(|_| self.kind == Kind::Protocol);
-                let text = with_causes(&source);
-                match self
-                    .record_failure(connection, delivery, &text, sqlstate)
+                let failure = Failure::new(&with_causes(&source), sqlstate.as_deref());
+                match level
+                    .record_failure(self, connection, delivery, &failure)
                     .await
                 {
                     Ok(Some(outcome)) => Ok(outcome),
@@ -272,16 +353,7 @@ impl Consumer {
                     }),
                 }
             }
-            Error::InvalidMessage(source) | Error::Database(source)
-                if delivery.uses_take && (may_be_invalid(sqlstate) || is_contention(sqlstate)) =>
-            {
-                let text = with_causes(&source);
-                let recorded = self
-                    .record_failure(connection, delivery, &text, sqlstate)
-                    .await;
-                recorded.map(|outcome| outcome.unwrap_or(Outcome::new(Status::NotTaken)))
-            }
-            error => Err(error),
+            error => level.set_aside(self, connection, delivery, error).await,
         };
         self.log(delivery.message, result.as_ref());
         result

@@ -15,10 +15,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{
-    Connection, Consumer, Error, Handle, HandlerError, HandlerFuture, Message, Swept,
-    driver::Driver,
-    inbox::protocol::{self, Polled, Scope},
-    run::{Run, one_by_one},
+    consumer::Consumer,
+    driver::{Connection, Driver},
+    error::{Error, HandlerError},
+    inbox::protocol::Scope,
+    message::Message,
+    protocol::{Leased, Protocol, Swept},
+    run::{Handle, HandlerFuture, Run, one_by_one},
 };
 
 impl Consumer {
@@ -105,7 +108,7 @@ struct Team<'c> {
     hungry: AtomicUsize,
     /// The result of the last poll, with an entry for each worker that was hungry then. The mutex is
     /// fair, so those workers come first.
-    shares: Mutex<VecDeque<Option<Polled>>>,
+    shares: Mutex<VecDeque<Option<Leased>>>,
 }
 
 impl<'c> Team<'c> {
@@ -135,7 +138,12 @@ impl<'c> Team<'c> {
         D: Driver,
         F: for<'t> Fn(D::Handle<'t>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
     {
-        let mut run = Run::new(self.consumer, connection, one_by_one::<D, _>(handler));
+        let mut run = Run::new(
+            self.consumer,
+            &Protocol,
+            connection,
+            one_by_one::<D, _>(handler),
+        );
         loop {
             self.hungry.fetch_add(1, Relaxed);
             let mut shares = self.shares.lock().await;
@@ -148,7 +156,7 @@ impl<'c> Team<'c> {
             };
             // A crash would now count against this message, so no other handler may start.
             let _alone = polled.is_alone.then_some(shares);
-            swept.count(run.one(polled.delivery()).await)?;
+            swept.count(run.one(&polled.delivery()).await)?;
         }
     }
 
@@ -156,9 +164,8 @@ impl<'c> Team<'c> {
         &self,
         connection: &mut D,
         hungry: usize,
-    ) -> Result<VecDeque<Option<Polled>>, Error> {
-        let poll = protocol::poll(self.consumer, hungry, Scope::Heads);
-        let polled = poll.autocommit(connection).await?;
+    ) -> Result<VecDeque<Option<Leased>>, Error> {
+        let polled = self.consumer.poll(connection, hungry, Scope::Heads).await?;
         if polled.len() == hungry {
             // There may be work for another one.
             self.consumer.wake.notify_one();

@@ -6,7 +6,7 @@ use sqlx::{
 };
 
 use super::{Driver, Executor, Row, Value};
-use crate::Error;
+use crate::error::Error;
 
 fn read(row: &PgRow) -> Result<Row, sqlx::Error> {
     Ok(Row {

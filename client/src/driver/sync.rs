@@ -3,7 +3,7 @@
 use postgres::Transaction;
 
 use super::{Row, Value};
-use crate::Error;
+use crate::error::Error;
 
 pub(crate) fn query(
     transaction: &mut Transaction<'_>,

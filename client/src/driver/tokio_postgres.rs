@@ -9,7 +9,7 @@ use tokio_postgres::{
 };
 
 use super::{Driver, Executor, Row, Value};
-use crate::Error;
+use crate::error::Error;
 
 impl Value<'_> {
     /// Returns the parameter with its type. So the server can run the statement in the same round

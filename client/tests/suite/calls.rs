@@ -6,7 +6,7 @@ use inbox_test_support::Database;
 use postgres::{Client, Transaction};
 use sequential_inbox_client::{
     Error, Message,
-    inbox::{self, Decision, TryClaim},
+    inbox::{self, Decision, Recorded, Retries, TryClaim},
 };
 use serde_json::json;
 
@@ -167,4 +167,54 @@ async fn g14_a_named_schema_need_not_be_in_the_search_path() {
         sequential_inbox_client::Status::Processed
     );
     assert!(billing.next(&mut client, None).await.unwrap().is_none());
+}
+
+#[test]
+fn the_protocol() {
+    let database = Database::new();
+    database.execute("SELECT inbox_declare_sequence('stream', ordering => 'arrival')");
+    let mut client = database.observer();
+    let [first, second] = ["evt-1", "evt-2"].map(|id| Message::new("paid", id, b"{}").context("a"));
+    let retries = Retries {
+        max_attempts: 2,
+        backoff: Duration::ZERO,
+    };
+    let fail = |client: &mut Client, message| {
+        let call = inbox::record_failure("stream", message, "no", None, retries);
+        commit(client, |tx| call.run_sync(tx)).unwrap()
+    };
+
+    let mut transaction = client.transaction().unwrap();
+    assert!(
+        inbox::take("stream", &first)
+            .run_sync(&mut transaction)
+            .unwrap()
+    );
+    assert!(transaction.commit().is_err(), "`done` is missing");
+    assert_eq!(fail(&mut client, &first), Recorded::Retry);
+    for is_new in [true, false] {
+        let put = commit(&mut client, |tx| inbox::put("stream", &second).run_sync(tx));
+        assert_eq!(put.unwrap(), is_new);
+    }
+
+    let mut processed = Vec::new();
+    let poll = || inbox::poll("stream", usize::MAX, Duration::from_secs(3600), retries);
+    while processed.len() < 2 {
+        let due = commit(&mut client, |tx| poll().run_sync(tx)).unwrap();
+        assert!(!due.is_empty());
+        for polled in due {
+            let mut transaction = client.transaction().unwrap();
+            let take = inbox::take("stream", &polled.message);
+            assert!(take.run_sync(&mut transaction).unwrap() && !polled.is_alone);
+            inbox::done().run_sync(&mut transaction).unwrap();
+            transaction.commit().unwrap();
+            let mut message = polled.message;
+            message.record = None;
+            processed.push(message);
+        }
+    }
+    assert_eq!(processed, [first.clone(), second]);
+    assert_eq!(fail(&mut client, &first), Recorded::Ignored);
+    let without_id = Message::new("paid", "", b"{}");
+    assert_eq!(fail(&mut client, &without_id), Recorded::DeadLetter);
 }

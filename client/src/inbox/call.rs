@@ -1,0 +1,194 @@
+//! A statement with its parameters, and how its result is read.
+
+use std::{borrow::Cow, fmt, time::Duration};
+
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value as Json;
+
+use crate::{
+    driver::{Driver, Executor, Row, Value},
+    error::{Conflicts, Error},
+    message::{Message, RecordNumber},
+};
+
+/// A call of one of the inbox's functions. It does nothing until it is run.
+#[must_use = "a call does nothing until it is run"]
+pub struct Call<'a, T> {
+    /// The placeholder `@.` stands for the schema.
+    sql: Cow<'static, str>,
+    schema: Option<&'a str>,
+    values: Vec<Value<'a>>,
+    read: fn(Vec<Row>) -> Result<T, Error>,
+}
+
+impl<'a, T> Call<'a, T> {
+    pub(super) fn new(
+        sql: impl Into<Cow<'static, str>>,
+        values: impl Into<Vec<Value<'a>>>,
+        read: fn(Vec<Row>) -> Result<T, Error>,
+    ) -> Self {
+        Self {
+            sql: sql.into(),
+            schema: None,
+            values: values.into(),
+            read,
+        }
+    }
+
+    /// Calls the function in this schema. By default, the `search_path` decides. Name the schema if
+    /// others can create objects in a schema of your `search_path`.
+    pub fn in_schema(mut self, schema: impl Into<Option<&'a str>>) -> Self {
+        self.schema = schema.into();
+        self
+    }
+
+    /// Runs the call. It takes one round trip with tokio-postgres, also through PgBouncer.
+    ///
+    /// With tokio-postgres, pass `&transaction`. With sqlx, pass `&mut *transaction`.
+    ///
+    /// # Errors
+    ///
+    /// The database reports an error. Then the transaction is aborted, and you can only roll back.
+    pub async fn run<E: Executor<'a>>(self, executor: E) -> Result<T, Error> {
+        let sql = self.sql();
+        (self.read)(executor.query(sql, self.values).await?)
+    }
+
+    /// Does the same with a transaction of the blocking driver.
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::{Message, inbox};
+    ///
+    /// # fn example(mut client: postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let message = Message::new("order.placed", "evt-7", b"{}");
+    /// let mut transaction = client.transaction()?;
+    /// if inbox::take("billing", &message).run_sync(&mut transaction)? {
+    ///     transaction.execute("UPDATE account SET balance = balance - 10", &[])?;
+    ///     inbox::done().run_sync(&mut transaction)?;
+    /// }
+    /// transaction.commit()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The same as those of [`run`](Self::run).
+    #[cfg(feature = "sync")]
+    pub fn run_sync(self, transaction: &mut postgres::Transaction<'_>) -> Result<T, Error> {
+        (self.read)(crate::driver::sync::query(
+            transaction,
+            &self.sql(),
+            &self.values,
+        )?)
+    }
+
+    /// Runs the call in a transaction of its own, and again after a conflict.
+    pub(crate) async fn autocommit(self, connection: &mut impl Driver) -> Result<T, Error> {
+        let mut conflicts = Conflicts::new();
+        loop {
+            match connection.autocommit(self.sql(), self.values.clone()).await {
+                Err(error) if conflicts.may_retry(&error).await => {}
+                rows => return (self.read)(rows?),
+            }
+        }
+    }
+
+    pub(crate) fn sql(&self) -> String {
+        let schema = self
+            .schema
+            .map(|name| format!("\"{}\".", name.replace('"', "\"\"")));
+        self.sql.replace("@.", &schema.unwrap_or_default())
+    }
+}
+
+impl<T> fmt::Debug for Call<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Call({})", self.sql())
+    }
+}
+
+/// The retry policy. By default, it allows 10 attempts, and the backoff starts at 10 seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retries {
+    /// After how many failures a message becomes a dead letter.
+    pub max_attempts: u32,
+    /// How long a message waits after its first failure. The time doubles with each further one.
+    pub backoff: Duration,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        Self {
+            max_attempts: 10,
+            backoff: Duration::from_secs(10),
+        }
+    }
+}
+
+impl Retries {
+    /// Returns the parameters `max_attempts` and `backoff`.
+    pub(super) fn values(self) -> [Value<'static>; 2] {
+        let attempts = i32::try_from(self.max_attempts.max(1)).unwrap_or(i32::MAX);
+        [text(attempts.to_string()), interval(Some(self.backoff))]
+    }
+}
+
+/// What the inbox has done with a message that was not processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Recorded {
+    /// The message is stored, and a poll returns it when it is due.
+    Retry,
+    /// The message has failed too often, or is invalid.
+    DeadLetter,
+    /// The message has been processed, or it is stored and could not have run now.
+    Ignored,
+}
+
+pub(super) fn text<'a>(value: impl Into<Cow<'a, str>>) -> Value<'a> {
+    Value::Text(Some(value.into()))
+}
+
+pub(super) fn number(value: Option<i64>) -> Value<'static> {
+    Value::Text(value.map(|value| value.to_string().into()))
+}
+
+pub(super) fn interval(value: Option<Duration>) -> Value<'static> {
+    Value::Text(value.map(|it| format!("{} microseconds", it.as_micros()).into()))
+}
+
+pub(super) fn read_json<T: DeserializeOwned>(rows: Vec<Row>) -> Result<T, Error> {
+    let json = rows.first().map_or("null", |row| &row.json);
+    Ok(serde_json::from_str(json)?)
+}
+
+/// Reads a stored message, and the field `extra` of its row.
+pub(super) fn read_stored<T: DeserializeOwned>(
+    mut row: Row,
+) -> Result<(Message<'static>, T), Error> {
+    #[derive(Deserialize)]
+    struct Stored<T> {
+        record: RecordNumber,
+        message_type: String,
+        id: String,
+        context: Option<String>,
+        position: Option<i64>,
+        headers: Json,
+        extra: T,
+    }
+    let stored: Stored<T> = serde_json::from_str(&row.json)?;
+    let key = row.bytes.pop().flatten();
+    let payload = row.bytes.pop().flatten();
+    let message = Message {
+        is_tombstone: payload.is_none(),
+        context: stored.context.map(Cow::Owned),
+        position: stored.position,
+        key: key.map(Cow::Owned),
+        headers: stored.headers,
+        record: Some(stored.record),
+        ..Message::new(stored.message_type, stored.id, payload.unwrap_or_default())
+    };
+    Ok((message, stored.extra))
+}

@@ -1,0 +1,279 @@
+//! Claims, and the lower level: functions that leave retries to the caller.
+
+use std::{borrow::Cow, time::Duration};
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::call::{Call, Recorded, Retries, interval, number, read_json, read_stored, text};
+use crate::{
+    delivery::{Delivery, headers, without_nul},
+    driver::{Row, Value},
+    error::Error,
+    message::{InstanceNumber, Message, RecordNumber},
+};
+
+/// Claims a message for a plain consumer. Returns `true` if the message is yours, and `false` if it
+/// is a duplicate.
+///
+/// If another transaction has the same message, the call waits until that transaction ends.
+pub fn claim<'a>(consumer: &'a str, id: &'a str) -> Call<'a, bool> {
+    Call::new(
+        "SELECT @.inbox_claim($1, $2)::text",
+        [text(consumer), text(id)],
+        read_json,
+    )
+}
+
+/// What [`try_claim`] returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TryClaim {
+    /// The message is yours.
+    Claimed,
+    /// The message has been processed.
+    Duplicate,
+    /// Another transaction has the message and may still roll back. Do not acknowledge it.
+    InFlight,
+}
+
+/// Claims a message for a plain consumer without waiting for other transactions.
+pub fn try_claim<'a>(consumer: &'a str, id: &'a str) -> Call<'a, TryClaim> {
+    Call::new(
+        "SELECT pg_catalog.to_json(@.inbox_try_claim($1, $2))::text",
+        [text(consumer), text(id)],
+        read_json,
+    )
+}
+
+/// Claims many messages for a plain consumer. Returns a value for each id, in the same order.
+pub fn claim_batch<'a>(consumer: &'a str, ids: &[impl AsRef<str>]) -> Call<'a, Vec<bool>> {
+    let ids: Vec<&str> = ids.iter().map(AsRef::as_ref).collect();
+    Call::new(
+        "SELECT pg_catalog.to_json(@.inbox_claim_batch(
+             $1, ARRAY(SELECT pg_catalog.json_array_elements_text($2::json))))::text",
+        [text(consumer), text(json!(ids).to_string())],
+        read_json,
+    )
+}
+
+/// Adds attributes to the claim of a plain consumer, for example the result of its handler.
+/// [`lookup`] returns them. Returns `false` if there is no such claim.
+pub fn annotate<'a>(consumer: &'a str, id: &'a str, attributes: &Json) -> Call<'a, bool> {
+    Call::new(
+        "SELECT @.inbox_annotate($1, $2, $3::jsonb)::text",
+        [text(consumer), text(id), text(attributes.to_string())],
+        read_json,
+    )
+}
+
+/// What [`lookup`] returns.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct Known {
+    /// `CLAIMED`, `PROCESSED`, `WAITING`, `READY`, `FAILED` or `SKIPPED`.
+    pub state: String,
+    /// The sequence instance. `None` for a plain consumer's message.
+    #[serde(rename = "sequence_instance_id")]
+    pub instance: Option<InstanceNumber>,
+    /// How often the message has failed, if it is stored.
+    pub attempts: Option<u32>,
+    /// The last error.
+    pub last_error: Option<String>,
+    /// What [`annotate`] added.
+    pub attributes: Option<Json>,
+}
+
+/// Returns what the inbox knows about a message: nothing, or one entry. There are two entries if a
+/// plain consumer has the name of a message type.
+///
+/// The first argument is the plain consumer, or the message type of a sequence.
+pub fn lookup<'a>(consumer_or_type: &'a str, id: &'a str) -> Call<'a, Vec<Known>> {
+    Call::new(
+        "SELECT COALESCE(pg_catalog.json_agg(k), '[]')::text FROM @.inbox_lookup($1, $2) AS k",
+        [text(consumer_or_type), text(id)],
+        read_json,
+    )
+}
+
+/// Returns the sequence instance of a context, and creates it if there is none.
+pub fn sequence<'a>(name: &'a str, context: &'a str) -> Call<'a, InstanceNumber> {
+    Call::new(
+        "SELECT @.inbox_sequence($1, $2)::text",
+        [text(name), text(context)],
+        read_json,
+    )
+}
+
+/// Returns the sequence to which a message type belongs.
+/// The name of a sequence without types stands for its type.
+pub(crate) fn sequence_of(message_type: &str) -> Call<'_, String> {
+    Call::new(
+        "SELECT pg_catalog.to_json(COALESCE(
+             (SELECT t.sequence_name FROM @.sequence_message_type AS t WHERE t.message_type = $1),
+             $1))::text",
+        [text(message_type)],
+        read_json,
+    )
+}
+
+/// What to do with a message that the inbox has received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Decision {
+    /// It is the message's turn: process it in this transaction.
+    Process,
+    /// The message waits for its predecessors. The inbox has stored it.
+    Buffered,
+    /// The inbox has received the message before.
+    Duplicate,
+    /// The message can never be processed in order. The inbox has stored it as a dead letter.
+    Rejected,
+    /// The message has no context. The inbox has done nothing: [`claim`] it.
+    Direct,
+    /// Another transaction has the message or its instance. Only [`try_receive`] returns this. Do
+    /// not acknowledge the message.
+    InFlight,
+}
+
+/// What [`receive`] returns.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Received {
+    /// What to do with the message.
+    pub decision: Decision,
+    /// Why, in words.
+    pub reason: Option<String>,
+    /// The message's sequence instance.
+    #[serde(rename = "sequence_instance_id")]
+    pub instance: Option<InstanceNumber>,
+    /// The message's number, if it is stored.
+    #[serde(rename = "message_id")]
+    pub record: Option<RecordNumber>,
+    /// Whether the instance has a message that is ready: call [`next()`] after the commit.
+    pub released: bool,
+}
+
+/// Receives a message of a declared sequence.
+///
+/// If another transaction has the same message or its instance, the call waits until that
+/// transaction ends.
+pub fn receive<'a>(message: &'a Message<'_>) -> Call<'a, Received> {
+    receive_with(message, "true")
+}
+
+/// Receives a message of a declared sequence without waiting for other transactions.
+pub fn try_receive<'a>(message: &'a Message<'_>) -> Call<'a, Received> {
+    receive_with(message, "false")
+}
+
+fn receive_with<'a>(message: &'a Message<'_>, wait: &'static str) -> Call<'a, Received> {
+    Call::new(
+        "SELECT pg_catalog.to_json(r)::text FROM @.inbox_receive(
+             $1, $2, $3, $4, $5, $6::jsonb, $7::bigint, $8::boolean) AS r",
+        [
+            text(&*message.message_type),
+            text(&*message.id),
+            Value::Text(message.context.as_deref().map(Cow::Borrowed)),
+            Value::Bytes(message.nullable_payload()),
+            Value::Bytes(message.key.as_deref()),
+            Value::Text(headers(&message.headers)),
+            number(message.position),
+            text(wait),
+        ],
+        read_json,
+    )
+}
+
+pub(crate) fn receive_batch<'a>(
+    consumer: &'a str,
+    batch: &[&Delivery<'a, '_>],
+) -> Call<'a, Vec<Received>> {
+    let sql = "SELECT pg_catalog.json_agg(r)::text
+        FROM @.inbox_receive_batch($5, $2, $3, $4, $7, $8::jsonb[], $6::bigint[]) AS r";
+    Call::new(sql, Delivery::arrays(batch, consumer), read_json)
+}
+
+/// What [`next()`] returns.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Next {
+    /// The message. Process it in this transaction.
+    pub message: Message<'static>,
+    /// The message's sequence instance, if it has another message that is ready.
+    pub released: Option<InstanceNumber>,
+}
+
+/// Hands out a stored message that can be processed now, and marks it as processed in this
+/// transaction. Returns `None` if there is none.
+///
+/// `owner` is the name of the sequence or of the plain consumer. Without an instance, the call
+/// passes over everything that other transactions have.
+pub fn next(owner: &str, instance: Option<InstanceNumber>) -> Call<'_, Option<Next>> {
+    Call::new(
+        "SELECT pg_catalog.json_build_object(
+                 'record', m.message_id, 'message_type', m.message_type, 'id', m.idempotence_id,
+                 'context', m.context_id, 'position', m.\"position\", 'headers', m.headers,
+                 'extra', CASE WHEN m.released THEN m.sequence_instance_id END)::text,
+             m.payload, m.message_key
+         FROM @.inbox_next($1::bigint, ARRAY[$2]) AS m",
+        [number(instance.map(|instance| instance.0)), text(owner)],
+        |mut rows| rows.pop().map(read_next).transpose(),
+    )
+}
+
+fn read_next(row: Row) -> Result<Next, Error> {
+    let (message, released) = read_stored(row)?;
+    Ok(Next {
+        message: message.without_envelope(),
+        released,
+    })
+}
+
+/// Records that a message has failed, and gives its claim back. Call it in a new transaction, after
+/// you have rolled back the one that failed. Returns `false` if the message has been processed.
+///
+/// With `retry_after`, [`next()`] hands the message out again when this time is over. Without it,
+/// the message is a dead letter.
+///
+/// For a plain consumer, the message type must be its name, and there is no instance. Claim the
+/// message first: the inbox cannot tell whether the owner of another claim has succeeded.
+pub fn fail<'a>(
+    message: &'a Message<'_>,
+    instance: Option<InstanceNumber>,
+    error: &'a str,
+    retry_after: Option<Duration>,
+) -> Call<'a, bool> {
+    Call::new(
+        "SELECT @.inbox_fail(
+             $1, $2, $3::bigint, $4, $5::interval, $6, $7, $8::jsonb, $9::bigint)::text",
+        [
+            text(&*message.message_type),
+            text(&*message.id),
+            number(instance.map(|instance| instance.0)),
+            text(without_nul(error)),
+            interval(retry_after),
+            Value::Bytes(message.nullable_payload()),
+            Value::Bytes(message.key.as_deref()),
+            Value::Text(headers(&message.headers)),
+            number(message.position),
+        ],
+        read_json,
+    )
+}
+
+/// Counts a failure. Also returns the instance to drain if the message is now a dead letter.
+pub(crate) fn fail_attempt<'a>(
+    consumer: &'a str,
+    delivery: &Delivery<'a, '_>,
+    error: &'a str,
+    retries: Retries,
+) -> Call<'a, (Recorded, Option<InstanceNumber>)> {
+    let mut values = delivery.scalars(consumer);
+    values.push(text(without_nul(error)));
+    values.extend(retries.values());
+    let sql = "SELECT pg_catalog.json_build_array(f.result, f.sequence_instance_id)::text
+        FROM @.inbox_fail_attempt(
+            $1, $2, $3, $4, $9, $5, $6::bigint, $7, $8::jsonb, $10::integer, $11::interval) AS f";
+    Call::new(sql, values, read_json)
+}

@@ -1,0 +1,250 @@
+//! How a consumer speaks the protocol. Every consumer uses it for stored messages.
+
+use futures_util::future::BoxFuture;
+
+use crate::{
+    consumer::Consumer,
+    delivery::Delivery,
+    driver::Driver,
+    error::{Error, with_causes},
+    inbox::{
+        call::{Call, Recorded, Retries},
+        protocol::{self as calls, Polled, Scope},
+    },
+    message::Message,
+    outcome::{Outcome, Status, Work},
+    run::{Failure, HandlerFuture, Level, Run},
+};
+
+/// `inbox_take` and `inbox_record_failure`. A stored message decides about its redeliveries.
+pub(crate) struct Protocol;
+
+impl<D: Driver> Level<D> for Protocol {
+    fn delivery<'a, 'm>(&self, _: &Consumer, message: &'a Message<'m>) -> Delivery<'a, 'm> {
+        Delivery::new(message)
+    }
+
+    fn decide<'f>(
+        &self,
+        consumer: &'f Consumer,
+        work: &'f mut Work<'_, D>,
+        batch: &'f [&Delivery<'_, '_>],
+    ) -> BoxFuture<'f, Result<Vec<Outcome>, Error>> {
+        Box::pin(async move {
+            let take = consumer.qualify(calls::take_all(&consumer.name, batch));
+            let taken = take.run(work.handle()).await?;
+            work.check = consumer.qualify(calls::done()).sql();
+            let outcome = |is_taken| Outcome::processed_or(is_taken, Status::NotTaken);
+            Ok(taken.into_iter().map(outcome).collect())
+        })
+    }
+
+    fn record_failure<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        failure: &'f Failure,
+    ) -> BoxFuture<'f, Result<Option<Outcome>, Error>> {
+        Box::pin(async move {
+            let (text, sqlstate) = (&failure.text, failure.sqlstate.as_deref());
+            let call = calls::record_failure_of(
+                &consumer.name,
+                delivery,
+                text,
+                sqlstate,
+                consumer.retries(),
+            );
+            Ok(match consumer.qualify(call).autocommit(connection).await? {
+                Recorded::Retry => None,
+                Recorded::Ignored => Some(Outcome::new(Status::NotTaken)),
+                Recorded::DeadLetter => Some(Outcome::dead_letter(text)),
+            })
+        })
+    }
+
+    fn set_aside<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        error: Error,
+    ) -> BoxFuture<'f, Result<Outcome, Error>> {
+        Box::pin(async move {
+            let failure = match &error {
+                Error::Database(source) if may_be_invalid(&error) || is_contention(&error) => {
+                    Failure::new(&with_causes(source), error.sqlstate())
+                }
+                _ => return Err(error),
+            };
+            let outcome = Self
+                .record_failure(consumer, connection, delivery, &failure)
+                .await?;
+            Ok(outcome.unwrap_or(Outcome::new(Status::NotTaken)))
+        })
+    }
+}
+
+/// The id, type, context or position is too long, missing, not a text or not valid. A wrong setting
+/// of the inbox raises other errors of class 22.
+pub(crate) fn is_invalid(error: &Error) -> bool {
+    matches!(
+        error.sqlstate(),
+        Some("22001" | "22004" | "22021" | "22023")
+    )
+}
+
+/// An undeclared type and an undeclared sequence share 42704. `inbox_record_failure` tells them apart.
+pub(crate) fn may_be_invalid(error: &Error) -> bool {
+    is_invalid(error) || error.sqlstate() == Some("42704")
+}
+
+/// Whether another transaction was in the way. The inbox then ends the lease, and counts no attempt.
+fn is_contention(error: &Error) -> bool {
+    matches!(error.sqlstate(), Some("40001" | "40P01" | "55P03"))
+}
+
+/// A stored message on which this process has a lease.
+pub(crate) struct Leased {
+    message: Message<'static>,
+    /// `false` for a plain message, even if its envelope has a context.
+    is_ordered: bool,
+    /// See [`Polled::is_alone`].
+    pub(crate) is_alone: bool,
+}
+
+impl Leased {
+    fn new(polled: Polled) -> Self {
+        Self {
+            is_ordered: polled.message.context.is_some(),
+            message: polled.message.without_envelope(),
+            is_alone: polled.is_alone,
+        }
+    }
+
+    pub(crate) fn delivery(&self) -> Delivery<'_, 'static> {
+        let mut delivery = Delivery::new(&self.message);
+        delivery.context.take_if(|_| !self.is_ordered);
+        delivery
+    }
+}
+
+/// How many stored messages the handler of a batch gets at most.
+pub(crate) const BATCH_SIZE: usize = 100;
+
+/// How many stored messages a call has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Swept {
+    /// Messages that were processed.
+    pub processed: usize,
+    /// Messages whose handler failed. The inbox retries them, or they are dead letters.
+    pub failed: usize,
+    /// Whether the call has reached the [`drain_limit`](Consumer::drain_limit), so that more
+    /// messages may be due.
+    pub more: bool,
+}
+
+impl Swept {
+    /// Counts a result, or returns its error if the inbox has not recorded it.
+    pub(crate) fn count(&mut self, result: Result<Outcome, Error>) -> Result<(), Error> {
+        match result.map(|outcome| outcome.status) {
+            Ok(Status::Processed) => self.processed += 1,
+            Ok(Status::NotTaken) => {}
+            Err(error) if !error.is_stored() => return Err(error),
+            _ => self.failed += 1,
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.processed += other.processed;
+        self.failed += other.failed;
+    }
+}
+
+impl Consumer {
+    pub(crate) fn qualify<'a, T>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
+        call.in_schema(self.schema.as_deref())
+    }
+
+    pub(crate) fn retries(&self) -> Retries {
+        Retries {
+            max_attempts: self.give_up_after,
+            backoff: self.retry_after,
+        }
+    }
+
+    fn poll_call<'a>(&'a self, count: usize, scope: Scope<'a>) -> Call<'a, Vec<Polled>> {
+        self.qualify(calls::poll_in(
+            scope,
+            &self.name,
+            count,
+            self.lease,
+            self.retries(),
+        ))
+    }
+
+    pub(crate) async fn poll<D: Driver>(
+        &self,
+        connection: &mut D,
+        count: usize,
+        scope: Scope<'_>,
+    ) -> Result<Vec<Leased>, Error> {
+        let polled = self.poll_call(count, scope).autocommit(connection).await?;
+        Ok(polled.into_iter().map(Leased::new).collect())
+    }
+
+    /// Polls in the transaction of the handler, so that a dropped [`Work`] leaves no lease behind.
+    pub(crate) async fn take_next<'c, D: Driver>(
+        &self,
+        connection: &'c mut D,
+    ) -> Result<Option<(Work<'c, D>, Message<'static>)>, Error> {
+        let mut work = Work::begin(connection).await?;
+        while let Some(polled) = self
+            .poll_call(1, Scope::All)
+            .run(work.handle())
+            .await?
+            .pop()
+        {
+            let leased = Leased::new(polled);
+            let outcomes = Protocol
+                .decide(self, &mut work, &[&leased.delivery()])
+                .await?;
+            if outcomes[0].status == Status::Processed {
+                return Ok(Some((work, leased.message)));
+            }
+        }
+        work.commit().await?;
+        Ok(None)
+    }
+}
+
+impl<'m, D, F> Run<'_, D, F>
+where
+    D: Driver,
+    F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
+{
+    /// Polls and processes batches of this size until nothing is due. It never leases more than it
+    /// processes at once, so stopping leaves no lease behind.
+    pub(crate) async fn sweep(&mut self, size: usize, scope: Scope<'_>) -> Result<Swept, Error> {
+        let mut swept = Swept::default();
+        let mut left = self.consumer.drain_limit;
+        while left > 0 && !self.consumer.stop.is_cancelled() {
+            let polled = self
+                .consumer
+                .poll(self.connection, size.min(left), scope)
+                .await?;
+            if polled.is_empty() {
+                break;
+            }
+            left = left.saturating_sub(polled.len());
+            let batch: Vec<_> = polled.iter().map(Leased::delivery).collect();
+            for result in self.batch(&batch).await {
+                swept.count(result)?;
+            }
+        }
+        swept.more = left == 0;
+        Ok(swept)
+    }
+}
