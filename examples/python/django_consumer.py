@@ -1,6 +1,8 @@
 """A consumer with Django and psycopg 3. The handler uses the ORM on the default database."""
 
+import logging
 from collections.abc import Callable
+from threading import Lock
 from typing import Any, NamedTuple
 
 from django.db import connection, transaction
@@ -9,6 +11,9 @@ MESSAGE = '%s, %s, %s, %s, type => %s, "position" => %s'
 TAKE = f"SELECT inbox.inbox_take({MESSAGE})"
 FAIL = f"SELECT inbox.inbox_record_failure({MESSAGE}, error => %s, sqlstate => %s)"
 POLL = 'SELECT id, context, payload, type, "position" FROM inbox.inbox_poll(%s, max_messages => 10)'
+
+log = logging.getLogger(__name__)
+one_at_a_time = Lock()
 
 
 class Message(NamedTuple):
@@ -34,19 +39,23 @@ def process(message: Message, handle: Callable[[Message], None]) -> None:
         with transaction.atomic(durable=True):
             if query(TAKE, *message)[0][0]:
                 handle(message)
-                query("SELECT inbox.inbox_done()")
+                query("SELECT inbox.inbox_done()")  # raises after set_rollback(True), which atomic() would obey in silence
     except Exception as error:
         # If the rollback found the connection dead, Django has closed it and now opens another.
         with transaction.atomic(durable=True):
-            query(FAIL, *message, repr(error), getattr(error.__cause__, "sqlstate", None))
+            result = query(FAIL, *message, repr(error), getattr(error.__cause__, "sqlstate", None))[0][0]
+        # The error's text can quote the payload. inbox_messages.last_error has it.
+        log.warning("%s: message %r failed with %s: %s", message.consumer, message.id, type(error).__name__, result)
 
 
 def drain(consumer: str, handle: Callable[[Message], None]) -> None:
     """Processes stored messages until none is due. Call it every second, also after an error."""
     while True:
-        with transaction.atomic(durable=True):
-            rows = query(POLL, consumer)
-        if not rows:
-            return
-        for row in rows:
-            process(Message(consumer, *row), handle)
+        # A crash counts against each message that was polled `alone`, so a process must never hold two of them.
+        with one_at_a_time:
+            with transaction.atomic(durable=True):
+                rows = query(POLL, consumer)
+            if not rows:
+                return
+            for row in rows:
+                process(Message(consumer, *row), handle)

@@ -8,70 +8,67 @@ import asyncio
 import logging
 import os
 import re
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
+from threading import Event
 
 import nats
 from nats.aio.msg import Msg
 from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, ConsumerConfig
-from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
+from psycopg import Connection
+from psycopg_pool import ConnectionPool
 
-from sqlalchemy_consumer import Handler, Message, drain, process
+from psycopg_consumer import Consumer, Message, stop_on_signal
 
 log = logging.getLogger(__name__)
 
 
-def to_message(consumer: str, delivery: Msg) -> Message:
+def to_message(delivery: Msg) -> Message:
     """Never raises: the inbox keeps a message without a usable id or position as a dead letter."""
     header = (delivery.headers or {}).get
     digits = header("Event-Position", "")
     position = int(digits) if re.fullmatch("[0-9]{1,18}", digits) else None
-    return Message(consumer, header("Event-Id"), header("Event-Key"), delivery.data, header("Event-Type"), position)
+    key, kind = header("Event-Key"), header("Event-Type")
+    return Message(header("Event-Id"), key, delivery.data, type=kind, position=position, headers=delivery.headers)
 
 
-async def retry(action: Callable[[], Awaitable[None]]) -> None:
-    while True:
+async def deliver(delivery: Msg, consumer: Consumer, stop: Event) -> None:
+    """Repeats the message until the inbox has it. After a stop, JetStream redelivers it."""
+    while not stop.is_set():
         try:
-            return await action()
-        except Exception:
-            log.exception("retrying in a second")
+            await asyncio.to_thread(consumer.process, to_message(delivery))
+            return await delivery.ack()
+        except Exception as error:
+            log.warning("retrying in a second after %s", type(error).__name__)  # its text can quote the payload
             await asyncio.sleep(1)
 
 
-async def consume(
-    js: JetStreamContext, stream: str, engine: AsyncEngine, consumer: str, handle: Handler, ack_wait: float = 30
-) -> None:
+async def consume(js: JetStreamContext, stream: str, consumer: Consumer, stop: Event, ack_wait: float = 30) -> None:
     # With more than one pending message, later ones overtake a message whose process has crashed.
-    config = ConsumerConfig(durable_name=consumer, ack_policy=AckPolicy.EXPLICIT, ack_wait=ack_wait, max_ack_pending=1)
+    config = ConsumerConfig(durable_name=consumer.name, ack_policy=AckPolicy.EXPLICIT, ack_wait=ack_wait, max_ack_pending=1)
     await js.add_consumer(stream, config)
-    subscription = await js.pull_subscribe_bind(consumer, stream)
-    while True:
+    subscription = await js.pull_subscribe_bind(consumer.name, stream)
+    while not stop.is_set():
         with suppress(TimeoutError):  # no new message
             for delivery in await subscription.fetch():
-                await retry(partial(process, engine, to_message(consumer, delivery), handle))
-                await delivery.ack()
+                await deliver(delivery, consumer, stop)
 
 
-async def poll(engine: AsyncEngine, consumer: str, handle: Handler) -> None:
-    while True:
-        await retry(partial(drain, engine, consumer, handle))
-        await asyncio.sleep(1)
+def book(db: Connection, message: Message) -> None:
+    insert = "INSERT INTO ledger (message_id, context, payload) VALUES (%s, %s, %s)"
+    db.execute(insert, [message.id, message.context, message.payload])
 
 
-async def book(session: AsyncSession, message: Message) -> None:
-    insert = text("INSERT INTO ledger (message_id, context, payload) VALUES (:id, :context, :payload)")
-    await session.execute(insert, message._asdict())
-
-
-async def main() -> None:
-    engine = create_async_engine("postgresql+asyncpg://")
-    js = (await nats.connect(os.environ["NATS_URL"], max_reconnect_attempts=-1)).jetstream()
-    await js.add_stream(name="events", subjects=["events.>"])
-    await asyncio.gather(consume(js, "events", engine, "billing", book), poll(engine, "billing", book))
+async def main(consumer: Consumer) -> None:
+    async with await nats.connect(os.environ["NATS_URL"], max_reconnect_attempts=-1) as broker:
+        js, stop = broker.jetstream(), stop_on_signal()
+        await js.add_stream(name="events", subjects=["events.>"])
+        try:
+            await asyncio.gather(consume(js, "events", consumer, stop), asyncio.to_thread(consumer.work, 4, stop))
+        finally:
+            stop.set()  # after an error, the workers would keep the process alive
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    with ConnectionPool(min_size=1, max_size=5) as pool:
+        asyncio.run(main(Consumer(pool, "billing", book)))

@@ -24,6 +24,8 @@ BEGIN
         ROLLBACK;
         PERFORM inbox.inbox_record_failure(m.consumer, m.id, m.context, m.payload, type => m.type, "position" => m.position,
             error => SQLERRM, sqlstate => SQLSTATE);
+        -- The error's text can quote the payload. inbox_messages.last_error has it.
+        RAISE WARNING '%: message % failed with %', m.consumer, quote_nullable(m.id), SQLSTATE;
     END;
     COMMIT;
 END $$;

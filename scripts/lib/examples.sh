@@ -21,7 +21,7 @@ install_python_libraries() {
 build_typescript() (
     need_npm
     mkdir -p "$EXAMPLES_BUILD/typescript"
-    cp examples/typescript/{consumer.ts,package.json,tsconfig.json} "$drivers/driver.ts" "$EXAMPLES_BUILD/typescript"
+    cp examples/typescript/{consumer.ts,worker.ts,package.json,tsconfig.json} "$drivers/driver.ts" "$EXAMPLES_BUILD/typescript"
     cd "$EXAMPLES_BUILD/typescript" || exit
     cmp -s package.json installed.json || npm install --loglevel=error --no-audit --no-fund
     cp package.json installed.json

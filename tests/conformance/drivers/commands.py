@@ -1,31 +1,41 @@
 """The line protocol that ../README.md describes, for all Python drivers."""
 
+import json
 import os
 import signal
 import sys
 from collections.abc import Callable
-
-Fields = tuple[str, str | None, str | None, bytes | None, str | None, int | None]
+from typing import NamedTuple
 
 EFFECT = "SELECT effect(%s, %s, %s, %s, %s, %s)"
 MISUSE = "SELECT inbox.inbox_take(%s, %s, NULL, NULL)"
 
 
+class Fields(NamedTuple):
+    consumer: str
+    id: str | None
+    context: str | None
+    payload: bytes | None
+    type: str | None
+    position: int | None
+    headers: dict[str, str] | None
+    key: bytes | None
+
+
 def parse(words: list[str]) -> Fields:
-    consumer, message_id, context, payload, label, position = (None if it == "-" else bytes.fromhex(it) for it in words)
+    raw = [None if it == "-" else bytes.fromhex(it) for it in words]
+    consumer, message_id, context, _, label, position, headers, _ = (
+        None if it is None else it.decode(errors="replace") for it in raw)
+    number = int(position) if position else None
+    return Fields(consumer or "", message_id, context, raw[3], label, number, json.loads(headers or "null"), raw[7])
 
-    def text(field: bytes | None) -> str | None:
-        return None if field is None else field.decode()
 
-    return text(consumer) or "", text(message_id), text(context), payload, text(label), int(position) if position else None
-
-
-def act(fault: str) -> None:
+def act(fault: str, payload: bytes | None) -> None:
     """Acts out the faults that need no connection."""
     if fault == "crash":
         os.kill(os.getpid(), signal.SIGKILL)
     if fault in ("raise", "idle"):
-        raise ValueError("the handler failed \0")
+        raise ValueError(f"the handler failed € {payload!r} \0")
 
 
 def serve(**commands: Callable[[Fields], object]) -> None:

@@ -6,7 +6,7 @@ BEGIN
         WHEN 'commit' THEN COMMIT;
         WHEN 'rollback' THEN ROLLBACK;
         WHEN 'crash' THEN PERFORM disconnect();
-        WHEN 'raise', 'idle' THEN ASSERT false, 'the handler failed';
+        WHEN 'raise', 'idle' THEN ASSERT false, concat('the handler failed ', encode(m.payload, 'escape'));
         WHEN 'swallow' THEN
             BEGIN
                 PERFORM 1 / 0;

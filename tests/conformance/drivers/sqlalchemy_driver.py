@@ -36,17 +36,23 @@ async def handle(session: AsyncSession, message: Message) -> None:
         await session.commit()
     if fault == "rollback":
         await session.rollback()
-    act(fault)
+    if fault == "abort":
+        await session.close()
+    act(fault, message.payload)
 
 
 async def autocommit(fields: Fields) -> None:
     async with engine.execution_options(isolation_level="AUTOCOMMIT").begin() as db:
-        await db.execute(TAKE, Message(*fields)._asdict())
+        await db.execute(TAKE, Message(*fields[:6])._asdict())
 
 
-if __name__ == "__main__":
-    serve(
-        deliver=lambda it: run(process(engine, Message(*it), handle)),
-        drain=lambda it: run(drain(engine, it[0], handle)),
-        autocommit=lambda it: run(autocommit(it)),
-    )
+async def drain_twice(consumer: str) -> None:
+    """Two at once must honour `alone`."""
+    await asyncio.gather(drain(engine, consumer, handle), drain(engine, consumer, handle))
+
+
+serve(
+    deliver=lambda it: run(process(engine, Message(*it[:6]), handle)),
+    drain=lambda it: run(drain_twice(it.consumer)),
+    autocommit=lambda it: run(autocommit(it)),
+)

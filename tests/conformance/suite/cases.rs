@@ -1,18 +1,22 @@
 //! The cases. Each message must have exactly one effect, in order, or be a visible dead letter.
 
-use std::{mem, thread};
+use std::{mem, slice, thread};
 
 use inbox_test_support::wait_for;
 
 use crate::{
+    complete,
     driver::Example,
     message::{CONSUMERS, Message, steps},
     run::{MAX_ATTEMPTS, Run},
 };
 
+/// So many conflicts in a row use no attempt.
+const FREE_CONFLICTS: i32 = 5;
+
 /// Runs cases for each of these consumers. They share a process, whose start costs more than a case.
 macro_rules! check {
-    ($run:ident, $consumers:expr, $($case:ident),*) => {$(
+    ($run:ident, $consumers:expr, $($case:path),*) => {$(
         for consumer in $consumers {
             println!("{}, {consumer}", stringify!($case));
             $case($run, consumer);
@@ -52,6 +56,22 @@ pub fn all(run: &mut Run) {
         killed_process,
         stored_message_kills_its_process
     );
+    // The Rust client logs through its user's subscriber, and Consumer.java leaves it to its caller.
+    if !matches!(run.example, Example::Rust | Example::Java) {
+        check!(run, ["arrival"], failures_are_logged);
+    }
+    if run.example.is_complete() {
+        check!(
+            run,
+            ["plain", "arrival"],
+            complete::permanent_error,
+            complete::postponement,
+            complete::headers_and_key,
+            complete::text_payloads,
+            complete::put,
+            complete::cancelled_take
+        );
+    }
     // It comes last, because a pool can keep a dead connection for a later case.
     check!(run, ["arrival"], killed_idle_connections);
 }
@@ -87,9 +107,26 @@ fn handler_fails_once(run: &mut Run, consumer: &str) {
     for fault in ["raise", "sql_error", "deferred", "commit", "rollback"] {
         recover(run, consumer, fault, 2);
     }
+    // The other stacks have no such idiom.
+    if !matches!(run.example, Example::Java | Example::Sql | Example::Rust) {
+        recover(run, consumer, "abort", 2);
+    }
     // PL/pgSQL can only catch an error with a savepoint, which keeps the transaction alive.
     let calls = if run.example == Example::Sql { 1 } else { 2 };
     recover(run, consumer, "swallow", calls);
+}
+
+/// The error quotes the payload. The second failure shows that the first one's lines have arrived.
+fn failures_are_logged(run: &mut Run, consumer: &str) {
+    for context in ["logged", "logged-too"] {
+        let [mut message, ..] = steps(consumer, context);
+        message.payload = Some("top-secret".into());
+        run.plan(&message, "raise", 1);
+        run.deliver(slice::from_ref(&message));
+        run.expect(consumer, &[message]);
+        let log = run.driver.process.log_with(&format!("{context}/1"));
+        assert!(!log.contains("top-secret"), "the log has the payload");
+    }
 }
 
 fn handler_always_fails(run: &mut Run, consumer: &str) {
@@ -110,10 +147,10 @@ fn handler_always_fails(run: &mut Run, consumer: &str) {
 fn serialization_failure(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "serialization");
     run.store_with_one_attempt_left(&messages[0]);
-    run.plan(&messages[0], "serialization", MAX_ATTEMPTS);
+    run.plan(&messages[0], "serialization", FREE_CONFLICTS);
     run.deliver(&messages);
     run.expect(consumer, &messages);
-    assert_eq!(run.calls(), MAX_ATTEMPTS + 1);
+    assert_eq!(run.calls(), FREE_CONFLICTS + 1);
 }
 
 fn autocommit(run: &mut Run, consumer: &str) {

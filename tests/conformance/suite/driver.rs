@@ -19,13 +19,13 @@ pub enum Example {
     Rust,
 }
 
-fn built(path: &str) -> String {
+pub fn built(path: &str) -> String {
     let folder = env::var("EXAMPLES_BUILD").expect("scripts/examples.sh runs this suite");
     format!("{folder}/{path}")
 }
 
 /// Returns a command that connects as a role with only the consumer's privileges.
-fn service(database: &Database, program: &str, arguments: &[&str]) -> Command {
+pub fn service(database: &Database, program: &str, arguments: &[&str]) -> Command {
     let mut command = cluster().command(program);
     command
         .args(arguments)
@@ -41,6 +41,11 @@ pub fn python(database: &Database, module: &str) -> Command {
 }
 
 impl Example {
+    /// Returns whether it is a complete worker, whose driver knows all commands and faults.
+    pub fn is_complete(self) -> bool {
+        matches!(self, Self::Psycopg | Self::Typescript)
+    }
+
     pub fn command(self, database: &Database) -> Command {
         match self {
             Self::Psycopg => python(database, "psycopg_driver"),
@@ -61,7 +66,7 @@ const PSQL_ANSWER: &str = "\\if :ERROR \\echo error :LAST_ERROR_MESSAGE \\else \
 pub struct Driver {
     example: Example,
     command: Command,
-    process: Process,
+    pub process: Process,
 }
 
 impl Driver {

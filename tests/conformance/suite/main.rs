@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod cases;
+mod complete;
 mod driver;
 mod message;
 mod nats;
@@ -12,6 +13,7 @@ mod process;
 mod run;
 mod server;
 mod services;
+mod work;
 
 use driver::{Driver, Example};
 use inbox_test_support::Database;
@@ -47,6 +49,31 @@ conformance! {
     java: Java,
     plpgsql: Sql,
     rust: Rust,
+}
+
+macro_rules! complete_workers {
+    ($($name:ident: $example:ident,)*) => {
+        mod works {$(
+            mod $name {
+                use crate::*;
+
+                #[test]
+                fn with_the_extension() {
+                    work::all(Example::$example, Edition::Extension.database());
+                }
+
+                #[test]
+                fn with_inbox_sql_in_latin1() {
+                    work::all(Example::$example, Edition::InboxSql.latin1_database(stringify!($name)));
+                }
+            }
+        )*}
+    };
+}
+
+complete_workers! {
+    psycopg: Psycopg,
+    typescript: Typescript,
 }
 
 /// Some drivers split a string at semicolons, or look for placeholders in it.

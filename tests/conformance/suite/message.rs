@@ -11,6 +11,9 @@ pub struct Message {
     pub payload: Option<Vec<u8>>,
     pub kind: Option<String>,
     pub position: Option<i64>,
+    /// A JSON object, as PostgreSQL prints jsonb.
+    pub headers: Option<String>,
+    pub key: Option<Vec<u8>>,
 }
 
 /// Returns the three messages of a context, in their order.
@@ -22,6 +25,7 @@ pub fn steps(consumer: &str, context: &str) -> [Message; 3] {
         payload: Some(format!("{consumer} {context} {step}").into()),
         kind: Some(format!("step.{step}")),
         position: (consumer == "position").then_some(step),
+        ..Message::default()
     })
 }
 
@@ -40,6 +44,8 @@ impl Message {
             self.payload.as_deref(),
             self.kind.as_deref().map(str::as_bytes),
             position.as_deref().map(str::as_bytes),
+            self.headers.as_deref().map(str::as_bytes),
+            self.key.as_deref(),
         ]
         .map(|field| field.map_or("-".into(), hex))
         .join(" ")

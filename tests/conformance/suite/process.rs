@@ -3,10 +3,15 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     process::{Child, Command, Stdio},
-    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    sync::{
+        Arc, Mutex,
+        mpsc::{Receiver, RecvTimeoutError, channel},
+    },
     thread,
     time::Duration,
 };
+
+use inbox_test_support::wait_for;
 
 /// Only a failing test waits that long.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -14,6 +19,7 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 pub struct Process {
     child: Child,
     output: Receiver<String>,
+    log: Arc<Mutex<String>>,
 }
 
 fn forward(pipe: impl Read + Send + 'static, to: impl FnMut(String) + Send + 'static) {
@@ -39,8 +45,37 @@ impl Process {
         forward(child.stdout.take().unwrap(), move |line| {
             drop(lines.send(line))
         });
-        forward(child.stderr.take().unwrap(), |line| eprintln!("    {line}"));
-        Self { child, output }
+        let log = Arc::<Mutex<String>>::default();
+        let writer = log.clone();
+        forward(child.stderr.take().unwrap(), move |line| {
+            eprintln!("    {line}");
+            writer.lock().unwrap().extend([&line, "\n"]);
+        });
+        Self { child, output, log }
+    }
+
+    /// Waits until its standard error contains the text, and returns all of it.
+    pub fn log_with(&self, text: &str) -> String {
+        wait_for(&format!("{text:?} in the log"), || {
+            let log = self.log.lock().unwrap();
+            log.contains(text).then(|| log.clone())
+        })
+    }
+
+    pub fn sigterm(&self) {
+        let kill = format!("kill -TERM {}", self.child.id());
+        assert!(
+            Command::new("sh")
+                .args(["-c", &kill])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    /// Waits until it ends, and returns whether its status is 0.
+    pub fn succeeds(&mut self) -> bool {
+        wait_for("the process to end", || self.child.try_wait().unwrap()).success()
     }
 
     /// Returns `None` if the process has ended.

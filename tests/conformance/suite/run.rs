@@ -26,7 +26,10 @@ pub struct Run {
 impl Run {
     /// The example connects to `port`, which leads to the suite's server.
     pub fn new(example: Example, edition: Edition, port: u16) -> Self {
-        let database = edition.database();
+        Self::on(edition.database(), example, port)
+    }
+
+    pub fn on(database: Database, example: Example, port: u16) -> Self {
         let mut command = example.command(&database);
         command.env("PGPORT", port.to_string());
         let nats = (example == Example::Nats).then(Nats::start);
@@ -52,7 +55,7 @@ impl Run {
         self.observer.query_one(query, &[]).expect(query).get(0)
     }
 
-    fn execute(&mut self, sql: &str) {
+    pub fn execute(&mut self, sql: &str) {
         self.observer.batch_execute(sql).expect(sql);
     }
 
@@ -103,12 +106,26 @@ impl Run {
         row.unwrap().get(0)
     }
 
-    fn skip_backoff(&mut self) {
-        self.execute("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE next_attempt_at > now()");
+    /// Makes retries due. It leaves leases and running handlers alone.
+    pub fn skip_backoff(&mut self) {
+        self.execute(
+            "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE id IN (
+                 SELECT id FROM inbox.sequenced_message
+                 WHERE next_attempt_at > now() AND (leased_until > now()) IS NOT TRUE FOR UPDATE SKIP LOCKED)",
+        );
+    }
+
+    /// A lease also moves the time at which its message is due.
+    fn expire_leases(&mut self) {
+        self.execute(
+            "UPDATE inbox.sequenced_message
+             SET leased_until = now(), next_attempt_at = CASE WHEN next_attempt_at > now() THEN now() ELSE next_attempt_at END
+             WHERE leased_until > now()",
+        );
     }
 
     /// Repeats a command until it succeeds. Leases expire only after an interruption.
-    fn insist(&mut self, command: &str, message: &Message) {
+    pub fn insist(&mut self, command: &str, message: &Message) {
         loop {
             let answer = self.driver.ask(command, message);
             if answer.as_deref() == Some("ok") {
@@ -117,7 +134,7 @@ impl Run {
             println!("  {command}: {answer:?}");
             self.interruptions += 1;
             assert!(self.interruptions < 10, "{message:?} blocks the consumer");
-            self.execute("UPDATE inbox.sequenced_message SET leased_until = now() WHERE leased_until > now()");
+            self.expire_leases();
         }
     }
 
@@ -155,6 +172,11 @@ impl Run {
     #[track_caller]
     pub fn expect(&mut self, consumer: &str, expected: &[Message]) {
         self.settle(consumer);
+        self.expect_effects(expected);
+    }
+
+    #[track_caller]
+    pub fn expect_effects(&mut self, expected: &[Message]) {
         let (mut effects, mut expected) = (self.take_effects(), expected.to_vec());
         for list in [&mut effects, &mut expected] {
             list.sort_by_key(|it| it.context.clone().or(it.id.clone()));
@@ -163,8 +185,7 @@ impl Run {
     }
 
     fn take_effects(&mut self) -> Vec<Message> {
-        let sql =
-            "WITH taken AS (DELETE FROM effect RETURNING *) SELECT * FROM taken ORDER BY entry";
+        let sql = "WITH taken AS (DELETE FROM effect RETURNING *) SELECT *, headers::text AS json FROM taken ORDER BY entry";
         let rows = self.observer.query(sql, &[]).unwrap();
         let effects = rows.iter().map(|row| Message {
             consumer: row.get("consumer"),
@@ -173,6 +194,8 @@ impl Run {
             payload: row.get("payload"),
             kind: row.get("type"),
             position: row.get("position"),
+            headers: row.get("json"),
+            key: row.get("key"),
         });
         effects.collect()
     }

@@ -1,6 +1,6 @@
 //! The server, and a database for each test.
 
-use std::sync::LazyLock;
+use std::{fs, sync::LazyLock};
 
 use inbox_test_support::Database;
 use throwaway_cluster::Cluster;
@@ -34,10 +34,31 @@ pub fn cluster() -> &'static Cluster {
     &CLUSTER
 }
 
+/// Returns what the server has logged for this database.
+pub fn server_log(database: &Database) -> Vec<String> {
+    let (log, prefix) = (
+        fs::read(cluster().log_path()).unwrap(),
+        format!("{} ", database.name()),
+    );
+    let log = String::from_utf8_lossy(&log);
+    let lines = log.lines().filter_map(|line| line.strip_prefix(&prefix));
+    lines.map(str::to_owned).collect()
+}
+
 impl Edition {
     /// Creates a database with the inbox in the schema `inbox`, which is on no search path.
     pub fn database(self) -> Database {
-        let database = Database::bare_on(cluster());
+        self.install(Database::bare_on(cluster()))
+    }
+
+    /// Does the same with an encoding that lacks most characters.
+    pub fn latin1_database(self, name: &str) -> Database {
+        let create = format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING LATIN1");
+        cluster().sql("postgres", &create).unwrap();
+        self.install(Database::named(cluster(), name))
+    }
+
+    fn install(self, database: Database) -> Database {
         let install = match self {
             Self::Extension => "CREATE EXTENSION sequential_inbox",
             Self::InboxSql => INBOX_SQL,

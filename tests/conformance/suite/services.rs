@@ -4,18 +4,22 @@ use std::{
     fs,
     io::{self, Write},
     net::TcpStream,
+    os::unix::fs::symlink,
+    path::Path,
+    process::Command,
 };
 
 use hmac::{Hmac, KeyInit, Mac};
 use inbox_test_support::{Database, wait_for};
 use sha2::Sha256;
+use tempfile::TempDir;
 
 use crate::{
-    driver::python,
-    message::{hex, steps},
+    driver::{built, python, service},
+    message::{Message, hex, steps},
     nats::Nats,
     process::{PATIENCE, Process},
-    server::{EDITIONS, cluster},
+    server::{EDITIONS, server_log},
 };
 
 const SECRET: &str = "secret";
@@ -39,14 +43,11 @@ fn expect_ledger(database: &Database, ids: &[&str]) {
 fn outage(database: &Database, function: &str, meanwhile: impl FnOnce()) {
     database.execute("REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA inbox FROM service");
     meanwhile();
-    let failed = format!("{} STATEMENT:", database.name());
-    wait_for(&format!("{function} to fail"), || {
-        let log = fs::read(cluster().log_path()).unwrap();
-        let is_failed_call = |line: &str| line.starts_with(&failed) && line.contains(function);
-        String::from_utf8_lossy(&log)
-            .lines()
-            .any(is_failed_call)
-            .then_some(())
+    let refusal = format!("permission denied for function {function}");
+    wait_for(&refusal, || {
+        server_log(database)
+            .into_iter()
+            .find(|line| line.ends_with(&refusal))
     });
     database.execute("SELECT inbox.inbox_grant('service', 'consumer')");
 }
@@ -55,11 +56,11 @@ fn outage(database: &Database, function: &str, meanwhile: impl FnOnce()) {
 fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
     for edition in EDITIONS {
         let (database, nats) = (edition.database(), Nats::start());
-        let _service =
+        let mut service =
             Process::start(python(&database, "nats_consumer").env("NATS_URL", nats.url()));
         wait_for("the stream", || nats.has_stream("events").then_some(()));
         outage(&database, "inbox_poll", || ());
-        outage(&database, "inbox_record_failure", || {
+        outage(&database, "inbox_postpone", || {
             for step in [0, 1, 0, 2] {
                 nats.publish("events.billing", &steps("billing", "a")[step]);
             }
@@ -67,6 +68,17 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
         expect_ledger(&database, &["a/1", "a/2", "a/3"]);
         database.execute("SELECT inbox.inbox_put('billing', 'stored', 'a', NULL)");
         expect_ledger(&database, &["a/1", "a/2", "a/3", "stored"]);
+        let without_id = Message {
+            id: None,
+            ..steps("billing", "b")[0].clone()
+        };
+        nats.publish("events.billing", &without_id);
+        wait_until(
+            &database,
+            "EXISTS (SELECT FROM inbox.sequenced_message WHERE headers ->> 'Event-Key' = 'b')",
+        );
+        service.sigterm();
+        assert!(service.succeeds());
     }
 }
 
@@ -161,6 +173,62 @@ fn the_webhook_accepts_exactly_what_it_has_stored() {
                     FROM inbox.inbox_dead_letters JOIN inbox.sequenced_message m USING (id)";
         assert_eq!(database.value::<Vec<Vec<u8>>>(kept), invalid);
     }
+}
+
+/// Returns a folder with only the program and the one file that it imports.
+fn folder_with(program: &str, copied: &str) -> TempDir {
+    let (folder, examples) = (TempDir::new().unwrap(), Path::new("../../examples"));
+    let lines = fs::read_to_string(examples.join(program))
+        .unwrap()
+        .lines()
+        .count();
+    assert!(lines <= 15, "{program} has {lines} lines");
+    for file in [program, copied].map(|it| examples.join(it)) {
+        fs::copy(&file, folder.path().join(file.file_name().unwrap())).unwrap();
+    }
+    folder
+}
+
+/// Its handler fails once, so `work` must retry the first message and then release the second.
+fn runs_until_sigterm(folder: &TempDir, interpreter: &str, program: &str) {
+    for edition in EDITIONS {
+        let database = edition.database();
+        database.execute("ALTER TABLE ledger ADD CHECK (entry > 1)");
+        let mut command = service(&database, interpreter, &[program]);
+        let url = format!("postgres:///{}", database.name());
+        let mut worker = Process::start(command.env("DATABASE_URL", url).current_dir(folder));
+        worker.log_with("evt-1");
+        database.execute(
+            "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'",
+        );
+        expect_ledger(&database, &["evt-1", "evt-2"]);
+        worker.sigterm();
+        assert!(worker.succeeds());
+    }
+}
+
+#[test]
+fn a_psycopg_worker_needs_one_copied_file_and_15_lines() {
+    let folder = folder_with("python/worker.py", "python/psycopg_consumer.py");
+    runs_until_sigterm(&folder, &built("python/bin/python"), "worker.py");
+}
+
+#[test]
+fn a_typescript_worker_needs_one_copied_file_and_15_lines() {
+    let folder = folder_with("typescript/worker.ts", "typescript/consumer.ts");
+    for name in ["node_modules", "package.json", "tsconfig.json"] {
+        symlink(
+            built(&format!("typescript/{name}")),
+            folder.path().join(name),
+        )
+        .unwrap();
+    }
+    let compiler = Command::new(built("typescript/node_modules/.bin/tsc"))
+        .current_dir(&folder)
+        .output()
+        .unwrap();
+    assert!(compiler.status.success(), "{compiler:?}");
+    runs_until_sigterm(&folder, "node", "worker.js");
 }
 
 #[test]
