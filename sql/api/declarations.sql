@@ -108,49 +108,15 @@ BEGIN
             MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
                 @extschema@._inbox_shorten(sequence_name), unused),
             HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
+    ELSIF ordering = 'conditions' AND messages = '[]' THEN
+        RAISE WARNING USING
+            MESSAGE = format('sequence "%s" has no message types, so inbox_take() refuses its messages',
+                @extschema@._inbox_shorten(sequence_name)),
+            HINT = 'List its types in messages, or pass ordering => ''arrival'' or ''position''.';
     END IF;
 END $$;
 
--- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known"
--- is NULL for a new sequence, which may have been a plain consumer so far.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    had_no_types boolean := CASE
-        WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
-        WHEN @extschema@._inbox_has_claims(sequence, false) THEN true
-        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m
-            WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
-    END;
-    used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
-    type         text;
-BEGIN
-    FOR type IN
-        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
-        UNION SELECT sequence WHERE had_no_types
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL
-              AND m.sequence_instance_id IS NOT NULL
-    LOOP
-        INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
-        VALUES (sequence, type, had_no_types AND type = sequence, used_ring)
-        ON CONFLICT (sequence_name, message_type) DO UPDATE
-        SET for_all_types = f.for_all_types OR EXCLUDED.for_all_types, was_stream = f.was_stream OR EXCLUDED.was_stream;
-    END LOOP;
-END $$;
-
--- Whether the ring may have claims of one of these types. Older versions have not noted their former types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_was_stream(types @extschema@.sequence_message_type[]) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    former text[] := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
-BEGIN
-    RETURN EXISTS (SELECT FROM unnest(types) AS t
-        WHERE @extschema@._inbox_has_claims(
-            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
-END $$;
-
+-- Expects the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
     known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
 RETURNS void
@@ -158,18 +124,17 @@ LANGUAGE plpgsql AS $$
 DECLARE
     type @extschema@.sequence_message_type;
 BEGIN
-    INSERT INTO @extschema@.sequence_type VALUES (declared.*)
-    ON CONFLICT ON CONSTRAINT sequence_type_pkey DO UPDATE SET
-        retention = EXCLUDED.retention,
-        ordering = EXCLUDED.ordering,
-        on_failure = EXCLUDED.on_failure,
-        recording_until = EXCLUDED.recording_until,
-        expiry_grace = EXCLUDED.expiry_grace,
-        declared_at = EXCLUDED.declared_at,
-        messages = EXCLUDED.messages,
-        required_types = EXCLUDED.required_types,
-        options = EXCLUDED.options,
-        was_stream = EXCLUDED.was_stream;
+    -- ON CONFLICT DO UPDATE would leave a lock on the new row, which _inbox_declaration() must then examine.
+    UPDATE @extschema@.sequence_type s SET
+        retention = declared.retention, ordering = declared.ordering, on_failure = declared.on_failure,
+        recording_until = declared.recording_until, expiry_grace = declared.expiry_grace,
+        declared_at = declared.declared_at, messages = declared.messages, required_types = declared.required_types,
+        options = declared.options, was_stream = declared.was_stream
+    WHERE s.name = declared.name;
+    IF NOT FOUND THEN
+        INSERT INTO @extschema@.sequence_type VALUES (declared.*)
+        ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared it after the snapshot
+    END IF;
     IF known.retention <> declared.retention THEN     -- also holds for the existing instances
         UPDATE @extschema@.sequence_instance i
         SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + declared.retention) AT TIME ZONE 'UTC'
@@ -190,6 +155,7 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
     ordering text DEFAULT 'conditions',
@@ -201,6 +167,7 @@ DECLARE
     known    @extschema@.sequence_type;
     declared @extschema@.sequence_type;
     types    @extschema@.sequence_message_type[];
+    streamed text[];
     instance @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
@@ -233,9 +200,13 @@ BEGIN
     LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
     known := @extschema@._inbox_declaration(sequence_name);     -- may have changed since
     PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
-    PERFORM @extschema@._inbox_remember_types(sequence_name, known);
+    PERFORM @extschema@._inbox_remember_types(sequence_name, known, declared);
     declared.declared_at := clock_timestamp();
-    declared.was_stream := ordering = 'conditions' AND @extschema@._inbox_was_stream(types);
+    -- Older versions have not noted their former types, so this also looks for claims.
+    streamed := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
+    declared.was_stream := ordering = 'conditions' AND EXISTS (
+        SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(
+            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (streamed)));
     PERFORM @extschema@._inbox_write_declaration(known, declared, types);
 
     FOR instance IN
@@ -251,6 +222,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
     'declares a sequence, or replaces its declaration and releases the waiting messages that may now be processed';
 
+-- Takes the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -264,7 +236,7 @@ BEGIN
             HINT = 'Wait until housekeeping has removed them, or delete them from sequence_instance.';
     END IF;
 
-    PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name));
+    PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
     DELETE FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
     IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);

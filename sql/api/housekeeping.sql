@@ -9,18 +9,7 @@ LANGUAGE sql AS $$
         SELECT FROM pg_subscription_rel s
         WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_note_housekeeping(failures integer, holders text[]) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    now timestamptz := clock_timestamp();
-BEGIN
-    DELETE FROM @extschema@.inbox_housekeeping_status s
-    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
-    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
-    VALUES (now, failures, holders)
-    ON CONFLICT DO NOTHING;
-END $$;
-
+-- Locks the instances and messages that it changes, but skips those that are locked. Closes the gate if it rotates.
 -- Other joins than nested loops would read all instances or all claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
 RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
@@ -29,7 +18,10 @@ DECLARE
     failures   integer;
     holders    text[];
     has_locked boolean := false;
-    waits_long boolean;
+    is_retry   boolean;
+    -- A transaction does not wait for its own lock, and would seal its own claim. This is asked first, because the work
+    -- below takes the gate, too, but only to give claims back.
+    has_claims boolean := EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid());
 BEGIN
     IF (batch_size >= 1) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_raise_invalid(
@@ -46,10 +38,10 @@ BEGIN
     FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
     failures := coalesce(failures, 0);
 
-    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a
-    -- claim.
-    waits_long := failures > 0 AND @extschema@._inbox_gate_adapts();
-    IF waits_long THEN
+    -- After a failed attempt, the rotation comes before any row is locked. Otherwise it could wait again for a consumer
+    -- that is waiting for such a row.
+    is_retry := failures > 0;
+    IF is_retry AND NOT has_claims THEN
         SELECT e.* INTO failures, holders, rotated, has_locked
         FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
@@ -57,19 +49,23 @@ BEGIN
         SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
         FROM @extschema@._inbox_expire_messages(batch_size) AS e;
         more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
+        PERFORM @extschema@._inbox_forget_types();
     END IF;
-    IF NOT waits_long THEN
+    IF NOT is_retry AND NOT has_claims THEN
         SELECT e.* INTO failures, holders, rotated, has_locked
         FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
 
     -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
     IF has_locked THEN
-        more := more OR waits_long OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+        more := more OR is_retry OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
     ELSIF @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500) THEN
         more := true;
     END IF;
-    PERFORM @extschema@._inbox_note_housekeeping(failures, holders);
+    DELETE FROM @extschema@.inbox_housekeeping_status s
+    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
+    VALUES (clock_timestamp(), failures, holders) ON CONFLICT DO NOTHING;
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS

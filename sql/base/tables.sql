@@ -127,8 +127,11 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
     PRIMARY KEY (sequence_name, message_type)
 );
 ALTER TABLE @extschema@.sequence_former_type
-    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now();
-COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS 'when the type was last declared';
+    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now(),
+    ADD COLUMN IF NOT EXISTS retention interval;
+COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS
+    'since when no claim is made under it; infinity until housekeeping finds no stored message of this type';
+COMMENT ON COLUMN @extschema@.sequence_former_type.retention IS 'how long the ring keeps the claims of this stream';
 COMMENT ON TABLE @extschema@.sequence_former_type IS
     'Message types of earlier declarations, so that a redeclaration does not make known ids new';
 COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';

@@ -67,7 +67,6 @@ DECLARE
     ring @extschema@.inbox_claim_ring;
     runs bigint[] := @extschema@._inbox_ready_runs();
 BEGIN
-    PERFORM set_config('enable_seqscan', 'on', true);     -- the installation turns it off in every SET clause
     PERFORM @extschema@._inbox_check_row_security();
     RETURN QUERY
         SELECT 'claimed twice', c.consumer, c.message_id FROM @extschema@._inbox_plain_claim c

@@ -30,8 +30,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_adapts() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL
-        AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
-        SELECT d.value FROM @extschema@._inbox_default_settings() d WHERE d.name = 'rotation_lock_timeout');
+        AND @extschema@._inbox_read_setting('rotation_lock_timeout')::interval = (
+            SELECT d.value FROM @extschema@._inbox_default_settings() d
+            WHERE d.name = 'rotation_lock_timeout')::interval;
 END $$;
 
 -- The statement_timeout in milliseconds, or NULL if there is none.

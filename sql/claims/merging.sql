@@ -9,7 +9,7 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    quarter   interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
+    quarter   interval := @extschema@._inbox_ring_retention() / 4;
     is_urgent boolean := (SELECT count(*) >= 19 FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY');
 BEGIN
     RETURN (
@@ -30,6 +30,7 @@ BEGIN
 END $$;
 
 -- Creates the run that a merge will fill. Returns NULL if there is nothing to merge.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_begin() RETURNS @extschema@.inbox_claim_run
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -87,6 +88,7 @@ BEGIN
 END $$;
 
 -- Merges about at_most claims. Returns false if there is nothing that it can do.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -139,6 +139,7 @@ END $$;
 
 -- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change
 -- the same claim, or to give it back, waits until this transaction ends.
+-- Expects the gate, and takes the lock of that row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -168,6 +169,7 @@ BEGIN
 END $$;
 
 -- Notes that an old claim was given back in this generation of the ring.
+-- Expects the gate and the claim's row in inbox_claim_kept. Takes the advisory lock of its hash in shared mode.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -51,6 +51,7 @@ BEGIN
 END $$;
 
 -- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
+-- Expects the row lock of the ring, and locks the claims that it copies to inbox_claim_kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -105,6 +106,7 @@ END $$;
 
 -- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If
 -- it has gained some, a dump was restored into it, and packing starts again.
+-- Only in that case does it lock and change the row of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -118,6 +120,7 @@ BEGIN
 END $$;
 
 -- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
+-- Takes the row lock of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE

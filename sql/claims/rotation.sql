@@ -75,6 +75,7 @@ BEGIN
 END $$;
 
 -- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
+-- Takes the exclusive lock of that table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring)
 RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql AS $$
@@ -106,6 +107,7 @@ END $$;
 
 -- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether
 -- it has rotated.
+-- Expects the gate to be closed, and locks each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
     seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -138,7 +140,7 @@ END $$;
 
 -- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If
 -- it has locked the ring, new claims wait until this transaction ends. The arguments are the columns of
--- inbox_housekeeping_status.
+-- inbox_housekeeping_status. This transaction must not have made a claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
     INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
@@ -154,10 +156,8 @@ BEGIN
     has_locked := false;
     IF NOT rotates AND cardinality(old_runs) = 0
         OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL  -- a new salt would hide the packed claims
-        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the
-        -- longest timeout is stuck, and waiting for it again would only stall the others.
-        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h
-            WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
+        -- A transaction that has outlasted the longest timeout is stuck. Another wait would only stall the others.
+        OR adapts AND EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.holder = ANY (gate_holders))
     THEN
         RETURN;
     END IF;
@@ -183,11 +183,12 @@ EXCEPTION     -- this releases the locks at once
 END $$;
 
 -- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
+-- Locks the rows that it deletes, and skips the claims that are locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
-    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
     has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();  -- false during a restore
     removed        bigint;
 BEGIN

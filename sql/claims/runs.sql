@@ -40,6 +40,7 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Takes the exclusive lock of the table, or raises 55P03.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -49,6 +50,7 @@ END $$;
 
 -- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run
 -- that is gone.
+-- Expects the row lock of the ring, and locks the table if it must empty it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -64,6 +66,7 @@ END $$;
 -- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page
 -- should have 500 hashes: then it always fits into a block and leaves no room for another one, and the compiled code
 -- finds it without the index.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -84,7 +87,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_ring_retention();
 END $$;
 
 -- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete.

@@ -15,9 +15,6 @@
 -- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
 -- name.
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
-
 -- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
 LANGUAGE sql IMMUTABLE RETURN chr(1) || type;

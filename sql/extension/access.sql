@@ -7,7 +7,8 @@ DECLARE
     for_dumps text[] := ARRAY(
         SELECT o.target FROM @extschema@._inbox_objects() o
         WHERE o.name IN (
-            '_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings'));
+            '_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings',
+            '_inbox_ring_retention', '_inbox_stream_retention', '_inbox_is_stream'));
     affected  text[];
     grants    text[];
     everybody text;

@@ -23,8 +23,7 @@ BEGIN
             VALUES (0, now()), (1, CASE WHEN r.packed_at IS NULL THEN r.oldest_sealed_at END), (2, r.sealed_at))
             AS v (ahead, sealed_at)) AS t (name, claimed_to)
     WHERE ('@extschema@.' || t.name)::regclass = claims;
-    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval
-    THEN
+    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_ring_retention() THEN
         RAISE serialization_failure USING
             MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this dump', claims),
             DETAIL = 'The dump would lack claims.',

@@ -15,6 +15,7 @@ COMMENT ON COLUMN @extschema@._inbox_filter.page IS
 
 -- Makes the filter after a rotation. Returns false if there is nothing to do, or if another transaction is in the way.
 -- The library finds a page by its number, so each page has a block of its own.
+-- Takes the gate, and the exclusive lock of _inbox_filter.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
 LANGUAGE plpgsql SET lock_timeout TO '100ms' AS $$
 DECLARE

@@ -5,6 +5,7 @@ INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHIN
 
 -- Does one batch of housekeeping for the background worker. Returns whether there is more to do. In the first three
 -- rounds after the installation, does nothing: a dump may be in the middle of being restored, table by table.
+-- Takes the locks of inbox_housekeeping(), and that of the worker's status row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_work() RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -34,6 +35,7 @@ BEGIN
 END $$;
 
 -- Stores an error of the background worker. The pause before the next attempt doubles with each failure, up to an hour.
+-- Takes the lock of the worker's status row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_note_worker_error(error text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
