@@ -151,12 +151,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_require_read_committed()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_refuse_to_strand(sequence_type, sequence_type)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_check_declaration(text, interval, jsonb, text, text, interval)']),
-    ('internal', 'operator', 'both', ARRAY['_inbox_remember_types(text, sequence_type)']),
-    ('internal', 'operator', 'both', ARRAY['_inbox_was_stream(sequence_message_type[])']),
     ('internal', 'operator', 'both', ARRAY[
         '_inbox_write_declaration(sequence_type, sequence_type, sequence_message_type[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remember_types(text, sequence_type, sequence_type)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_forget_types()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_is_replica()']),
-    ('internal', 'operator', 'both', ARRAY['_inbox_note_housekeeping(integer, text[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_housekeeping_deadline(interval)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_flags()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_count_strings(jsonb)']),
@@ -218,6 +217,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_pack_claims(inbox_claim_ring, integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_packing_is_complete(inbox_claim_ring)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_pack(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stream_retention(text, text[], interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text)']),
@@ -248,7 +250,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_is_intact(inbox_claim_run, bigint, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_snapshot(regclass[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_is_visible_to_all(xid, timestamp with time zone)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_stream_name(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_stream_name(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_type_of(text)']),
@@ -503,14 +504,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'owner', 'both', ARRAY[
         '_inbox_close_new_objects()',
         '_inbox_drop_internals(oid[])',
-        '_inbox_former_accesses()',
-        '_inbox_former_grants()',
         '_inbox_former_objects()',
         '_inbox_functions()',
         '_inbox_grant_statement(oid, text, text, boolean)',
         '_inbox_grantee(oid)',
         '_inbox_grants()',
-        '_inbox_installed_internals()',
         '_inbox_missing_grants()',
         '_inbox_objects()',
         '_inbox_privileges(text)',
@@ -578,7 +576,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
 
     ('operator', 'INSERT UPDATE DELETE',
         '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
-    ('operator', 'INSERT UPDATE', '{sequence_former_type}', NULL),
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'sequence_former_type.noted_at'),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
@@ -630,16 +628,6 @@ LANGUAGE sql STABLE AS $$
         OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
 $$;
 
--- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored
--- without any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_installed_internals() RETURNS SETOF regprocedure
-LANGUAGE sql STABLE AS $$
-    SELECT p.oid::regprocedure FROM pg_proc p
-    WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_'
-      AND (obj_description(p.oid, 'pg_proc') = 'internal'
-          OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
-$$;
-
 -- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
 -- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
 -- rest.
@@ -651,15 +639,55 @@ BEGIN
     PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regprocedure has quoted the names
     keep := keep || ARRAY['@extschema@._inbox_functions()', '@extschema@._inbox_relations()',
         '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
-        '@extschema@._inbox_installed_internals()', '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
+        '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
     LOOP
-        SELECT string_agg(f.id::text, ', ') INTO unused
-        FROM @extschema@._inbox_installed_internals() AS f (id)
-        WHERE f.id <> ALL (keep)
-          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = f.id);
+        -- Those of every version have this comment, unless the inbox was restored without any.
+        SELECT string_agg(p.oid::regprocedure::text, ', ') INTO unused
+        FROM pg_proc p
+        WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_' AND p.oid <> ALL (keep)
+          AND (obj_description(p.oid, 'pg_proc') = 'internal'
+              OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
+          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid);
         EXIT WHEN unused IS NULL;
         EXECUTE 'DROP ROUTINE ' || unused;
     END LOOP;
+END $$;
+-- Refuses to replace or adopt an object that is not the inbox's. It runs no code of the installed version, because a
+-- superuser who moves an inbox to the extension cannot trust it.
+DO $$
+DECLARE
+    home      regclass := to_regclass('@extschema@.sequenced_message');
+    -- NULL if the inbox was an extension until now, which has all objects.
+    installed integer[] := string_to_array(substring(
+        pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
+    obstacles text;
+BEGIN
+    SELECT string_agg(o.identity, '; ' ORDER BY o.identity) INTO obstacles
+    FROM @extschema@._inbox_objects() o
+    JOIN jsonb_to_recordset(current_setting('inbox_install.snapshot')::jsonb)
+        AS s (catalog oid, id oid, column_name name) ON (s.catalog, s.id) = (o.catalog, o.id) AND s.column_name IS NULL
+    CROSS JOIN obj_description(o.id, o.catalog::regclass::name) AS comment
+    WHERE o.edition <> 'extension' AND CASE
+        WHEN home IS NULL OR to_regclass('@extschema@.sequential_inbox_idempotence') IS NULL THEN true
+        WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
+        -- Internal objects have this comment, unless the inbox was restored without any.
+        WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
+            THEN comment IS DISTINCT FROM 'internal' AND obj_description(home, 'pg_class') IS NOT NULL
+        -- The version that has added each public object.
+        ELSE installed < CASE
+            WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'
+            WHEN o.name ~ '^inbox_(take|put|done|poll|record_failure|fail_attempt|receive_batch|reset|run_housekeeping)'
+                OR o.name ~ '^inbox_(consumers|metrics|settings|.*_status)$|former_type' THEN '{0,5}'
+            WHEN o.name ~ '^inbox_(claim_(kept|returned|run)|messages|packed)'
+                OR o.identity ~ '[(].*uuid' AND o.identity !~ 'claim[(]text,uuid[)]' THEN '{0,4}'::integer[]
+        END
+    END;
+    IF obstacles IS NOT NULL THEN
+        RAISE duplicate_object USING
+            MESSAGE = 'the schema has other objects with the names of the inbox''s',
+            DETAIL = obstacles,
+            HINT = 'Rename them, or give the inbox a schema of its own.';
+    END IF;
 END $$;
 -- The same version may run again while consumers work, so it only replaces its functions.
 DO $$
@@ -808,8 +836,11 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
     PRIMARY KEY (sequence_name, message_type)
 );
 ALTER TABLE @extschema@.sequence_former_type
-    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now();
-COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS 'when the type was last declared';
+    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now(),
+    ADD COLUMN IF NOT EXISTS retention interval;
+COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS
+    'since when no claim is made under it; infinity until housekeeping finds no stored message of this type';
+COMMENT ON COLUMN @extschema@.sequence_former_type.retention IS 'how long the ring keeps the claims of this stream';
 COMMENT ON TABLE @extschema@.sequence_former_type IS
     'Message types of earlier declarations, so that a redeclaration does not make known ids new';
 COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
@@ -1290,8 +1321,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_adapts() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL
-        AND @extschema@._inbox_read_setting('rotation_lock_timeout') = (
-        SELECT d.value FROM @extschema@._inbox_default_settings() d WHERE d.name = 'rotation_lock_timeout');
+        AND @extschema@._inbox_read_setting('rotation_lock_timeout')::interval = (
+            SELECT d.value FROM @extschema@._inbox_default_settings() d
+            WHERE d.name = 'rotation_lock_timeout')::interval;
 END $$;
 
 -- The statement_timeout in milliseconds, or NULL if there is none.
@@ -1493,6 +1525,7 @@ END $$;
 
 -- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change
 -- the same claim, or to give it back, waits until this transaction ends.
+-- Expects the gate, and takes the lock of that row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1522,6 +1555,7 @@ BEGIN
 END $$;
 
 -- Notes that an old claim was given back in this generation of the ring.
+-- Expects the gate and the claim's row in inbox_claim_kept. Takes the advisory lock of its hash in shared mode.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1535,6 +1569,31 @@ BEGIN
     PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
     INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
     ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
+END $$;
+-- How long the ring keeps claims. Plain consumers and streams share its tables, so the longest retention counts.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
+
+-- What a sequence asks of the ring, or NULL. An arrival stream with the default retention follows claim_retention.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_retention(ordering text, required_types text[], retention interval)
+RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN @extschema@._inbox_is_stream(ordering, required_types) AND (ordering <> 'arrival' OR retention <> '14 days')
+    THEN retention
+END;
+
+-- The indexes can answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statements.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    longest interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN greatest(
+        longest,
+        (SELECT max(@extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention))
+         FROM @extschema@.sequence_type s WHERE s.name >= ''),
+        (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
 END $$;
 -- Claims of plain consumers and streams, in a ring of three tables.
 --
@@ -1896,6 +1955,7 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Takes the exclusive lock of the table, or raises 55P03.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -1905,6 +1965,7 @@ END $$;
 
 -- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run
 -- that is gone.
+-- Expects the row lock of the ring, and locks the table if it must empty it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1920,6 +1981,7 @@ END $$;
 -- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number. A page
 -- should have 500 hashes: then it always fits into a block and leaves no room for another one, and the compiled code
 -- finds it without the index.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1940,7 +2002,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_ring_retention();
 END $$;
 
 -- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete.
@@ -1984,7 +2046,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    quarter   interval := @extschema@._inbox_read_setting('claim_retention')::interval / 4;
+    quarter   interval := @extschema@._inbox_ring_retention() / 4;
     is_urgent boolean := (SELECT count(*) >= 19 FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY');
 BEGIN
     RETURN (
@@ -2005,6 +2067,7 @@ BEGIN
 END $$;
 
 -- Creates the run that a merge will fill. Returns NULL if there is nothing to merge.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_begin() RETURNS @extschema@.inbox_claim_run
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2062,6 +2125,7 @@ BEGIN
 END $$;
 
 -- Merges about at_most claims. Returns false if there is nothing that it can do.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2149,6 +2213,7 @@ BEGIN
 END $$;
 
 -- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
+-- Expects the row lock of the ring, and locks the claims that it copies to inbox_claim_kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -2203,6 +2268,7 @@ END $$;
 
 -- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If
 -- it has gained some, a dump was restored into it, and packing starts again.
+-- Only in that case does it lock and change the row of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -2216,6 +2282,7 @@ BEGIN
 END $$;
 
 -- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
+-- Takes the row lock of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2322,6 +2389,7 @@ BEGIN
 END $$;
 
 -- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
+-- Takes the exclusive lock of that table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring)
 RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql AS $$
@@ -2353,6 +2421,7 @@ END $$;
 
 -- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether
 -- it has rotated.
+-- Expects the gate to be closed, and locks each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
     seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -2385,7 +2454,7 @@ END $$;
 
 -- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If
 -- it has locked the ring, new claims wait until this transaction ends. The arguments are the columns of
--- inbox_housekeeping_status.
+-- inbox_housekeeping_status. This transaction must not have made a claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
     INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
@@ -2401,10 +2470,8 @@ BEGIN
     has_locked := false;
     IF NOT rotates AND cardinality(old_runs) = 0
         OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL  -- a new salt would hide the packed claims
-        -- A transaction does not wait for its own lock, and would seal its own claim. One that has outlasted the
-        -- longest timeout is stuck, and waiting for it again would only stall the others.
-        OR EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h
-            WHERE h.pid = pg_backend_pid() OR adapts AND h.holder = ANY (gate_holders))
+        -- A transaction that has outlasted the longest timeout is stuck. Another wait would only stall the others.
+        OR adapts AND EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.holder = ANY (gate_holders))
     THEN
         RETURN;
     END IF;
@@ -2430,11 +2497,12 @@ EXCEPTION     -- this releases the locks at once
 END $$;
 
 -- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
+-- Locks the rows that it deletes, and skips the claims that are locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
-    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval;
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
     has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();  -- false during a restore
     removed        bigint;
 BEGIN
@@ -2523,7 +2591,6 @@ DECLARE
     ring @extschema@.inbox_claim_ring;
     runs bigint[] := @extschema@._inbox_ready_runs();
 BEGIN
-    PERFORM set_config('enable_seqscan', 'on', true);     -- the installation turns it off in every SET clause
     PERFORM @extschema@._inbox_check_row_security();
     RETURN QUERY
         SELECT 'claimed twice', c.consumer, c.message_id FROM @extschema@._inbox_plain_claim c
@@ -2555,9 +2622,6 @@ END $$;
 --
 -- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
 -- name.
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
 
 -- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
@@ -7658,6 +7722,90 @@ BEGIN
     PERFORM @extschema@._inbox_check_order(types);
     RETURN types;
 END $$;
+-- Former types: names under which a sequence has claimed messages, and no longer does. A delivery also looks for its id
+-- under them, which is slower. So they are only noted where they are needed, and end with their claims.
+-- Access: operator.
+
+-- Notes what a change of a declaration leaves behind. "known" is NULL for a new sequence, which may have been a plain
+-- consumer, and "declared" is NULL if it is dropped. Expects the lock of declarations.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(
+    sequence text, known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared) IS TRUE;
+    gets_types   boolean := NOT has_no_types AND CASE
+        WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
+        WHEN @extschema@._inbox_has_claims(sequence, true) THEN true
+        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
+    END;
+    used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
+    -- Then even the types that stay have claims in a place that the new declaration does not maintain.
+    leaves_ring  boolean := used_ring AND (declared.ordering = 'conditions'
+        OR known.required_types = '{}' AND declared.required_types <> '{}');
+    type         text;
+BEGIN
+    FOR type IN
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
+        UNION SELECT sequence WHERE gets_types
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL
+              AND m.sequence_instance_id IS NOT NULL
+    LOOP
+        CONTINUE WHEN CASE
+            WHEN type = sequence AND (gets_types OR has_no_types) THEN has_no_types
+            ELSE NOT leaves_ring AND declared.messages @> jsonb_build_array(jsonb_build_object('type', type))
+        END;
+        INSERT INTO @extschema@.sequence_former_type AS f
+            (sequence_name, message_type, for_all_types, was_stream, noted_at, retention)
+        VALUES (sequence, type, gets_types AND type = sequence, used_ring, 'infinity',
+            @extschema@._inbox_stream_retention(known.ordering, known.required_types, known.retention))
+        ON CONFLICT (sequence_name, message_type) DO UPDATE SET
+            for_all_types = f.for_all_types OR EXCLUDED.for_all_types, was_stream = f.was_stream OR EXCLUDED.was_stream,
+            noted_at = EXCLUDED.noted_at, retention = coalesce(EXCLUDED.retention, f.retention);
+    END LOOP;
+    UPDATE @extschema@.sequence_former_type f SET retention = declared.retention     -- it applies to existing claims
+    WHERE f.sequence_name = sequence AND f.retention <> declared.retention;
+END $$;
+
+-- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed, so the
+-- retention begins when housekeeping finds none. Takes the lock that keeps declarations as they are.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_types() RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    former    @extschema@.sequence_former_type;
+    declared  @extschema@.sequence_type;
+    is_former boolean;     -- if a declaration uses the name, its messages and claims say nothing
+    ended_at  timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    FOR former IN SELECT f.* FROM @extschema@.sequence_former_type f ORDER BY f.sequence_name, f.message_type LOOP
+        declared := @extschema@._inbox_declaration(former.sequence_name);
+        is_former := CASE
+            WHEN former.for_all_types THEN @extschema@._inbox_is_untyped(declared) IS NOT TRUE
+            ELSE @extschema@._inbox_sequence_of(former.message_type) IS NULL
+        END;
+        ended_at := CASE
+            WHEN is_former AND EXISTS (SELECT FROM @extschema@.sequenced_message m
+                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED') THEN 'infinity'
+            ELSE least(former.noted_at, clock_timestamp())
+        END;
+        IF ended_at <> former.noted_at THEN
+            UPDATE @extschema@.sequence_former_type f SET noted_at = ended_at
+            WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+        ELSIF ended_at < clock_timestamp() - greatest(
+            @extschema@._inbox_read_setting('claim_retention')::interval, former.retention,
+            @extschema@._inbox_stream_retention(declared.ordering, declared.required_types, declared.retention))
+        THEN
+            -- The claims of a sequence that ends last as long as their instances.
+            CONTINUE WHEN is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+                AND EXISTS (SELECT FROM @extschema@._inbox_instance_claim c WHERE c.message_type = former.message_type);
+            DELETE FROM @extschema@.sequence_former_type f
+            WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+        END IF;
+    END LOOP;
+END $$;
 -- Declaring and dropping sequences.
 -- Access: operator.
 
@@ -7768,49 +7916,15 @@ BEGIN
             MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
                 @extschema@._inbox_shorten(sequence_name), unused),
             HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
+    ELSIF ordering = 'conditions' AND messages = '[]' THEN
+        RAISE WARNING USING
+            MESSAGE = format('sequence "%s" has no message types, so inbox_take() refuses its messages',
+                @extschema@._inbox_shorten(sequence_name)),
+            HINT = 'List its types in messages, or pass ordering => ''arrival'' or ''position''.';
     END IF;
 END $$;
 
--- Before a declaration is replaced or dropped, notes the types under which the sequence has claimed messages. "known"
--- is NULL for a new sequence, which may have been a plain consumer so far.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(sequence text, known @extschema@.sequence_type)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    had_no_types boolean := CASE
-        WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
-        WHEN @extschema@._inbox_has_claims(sequence, false) THEN true
-        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m
-            WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
-    END;
-    used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
-    type         text;
-BEGIN
-    FOR type IN
-        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
-        UNION SELECT sequence WHERE had_no_types
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL
-              AND m.sequence_instance_id IS NOT NULL
-    LOOP
-        INSERT INTO @extschema@.sequence_former_type AS f (sequence_name, message_type, for_all_types, was_stream)
-        VALUES (sequence, type, had_no_types AND type = sequence, used_ring)
-        ON CONFLICT (sequence_name, message_type) DO UPDATE
-        SET for_all_types = f.for_all_types OR EXCLUDED.for_all_types, was_stream = f.was_stream OR EXCLUDED.was_stream;
-    END LOOP;
-END $$;
-
--- Whether the ring may have claims of one of these types. Older versions have not noted their former types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_was_stream(types @extschema@.sequence_message_type[]) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    former text[] := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
-BEGIN
-    RETURN EXISTS (SELECT FROM unnest(types) AS t
-        WHERE @extschema@._inbox_has_claims(
-            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (former)));
-END $$;
-
+-- Expects the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
     known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
 RETURNS void
@@ -7818,18 +7932,17 @@ LANGUAGE plpgsql AS $$
 DECLARE
     type @extschema@.sequence_message_type;
 BEGIN
-    INSERT INTO @extschema@.sequence_type VALUES (declared.*)
-    ON CONFLICT ON CONSTRAINT sequence_type_pkey DO UPDATE SET
-        retention = EXCLUDED.retention,
-        ordering = EXCLUDED.ordering,
-        on_failure = EXCLUDED.on_failure,
-        recording_until = EXCLUDED.recording_until,
-        expiry_grace = EXCLUDED.expiry_grace,
-        declared_at = EXCLUDED.declared_at,
-        messages = EXCLUDED.messages,
-        required_types = EXCLUDED.required_types,
-        options = EXCLUDED.options,
-        was_stream = EXCLUDED.was_stream;
+    -- ON CONFLICT DO UPDATE would leave a lock on the new row, which _inbox_declaration() must then examine.
+    UPDATE @extschema@.sequence_type s SET
+        retention = declared.retention, ordering = declared.ordering, on_failure = declared.on_failure,
+        recording_until = declared.recording_until, expiry_grace = declared.expiry_grace,
+        declared_at = declared.declared_at, messages = declared.messages, required_types = declared.required_types,
+        options = declared.options, was_stream = declared.was_stream
+    WHERE s.name = declared.name;
+    IF NOT FOUND THEN
+        INSERT INTO @extschema@.sequence_type VALUES (declared.*)
+        ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared it after the snapshot
+    END IF;
     IF known.retention <> declared.retention THEN     -- also holds for the existing instances
         UPDATE @extschema@.sequence_instance i
         SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + declared.retention) AT TIME ZONE 'UTC'
@@ -7850,6 +7963,7 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
     ordering text DEFAULT 'conditions',
@@ -7861,6 +7975,7 @@ DECLARE
     known    @extschema@.sequence_type;
     declared @extschema@.sequence_type;
     types    @extschema@.sequence_message_type[];
+    streamed text[];
     instance @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
@@ -7893,9 +8008,13 @@ BEGIN
     LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
     known := @extschema@._inbox_declaration(sequence_name);     -- may have changed since
     PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
-    PERFORM @extschema@._inbox_remember_types(sequence_name, known);
+    PERFORM @extschema@._inbox_remember_types(sequence_name, known, declared);
     declared.declared_at := clock_timestamp();
-    declared.was_stream := ordering = 'conditions' AND @extschema@._inbox_was_stream(types);
+    -- Older versions have not noted their former types, so this also looks for claims.
+    streamed := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
+    declared.was_stream := ordering = 'conditions' AND EXISTS (
+        SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(
+            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (streamed)));
     PERFORM @extschema@._inbox_write_declaration(known, declared, types);
 
     FOR instance IN
@@ -7911,6 +8030,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
     'declares a sequence, or replaces its declaration and releases the waiting messages that may now be processed';
 
+-- Takes the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -7924,7 +8044,7 @@ BEGIN
             HINT = 'Wait until housekeeping has removed them, or delete them from sequence_instance.';
     END IF;
 
-    PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name));
+    PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
     DELETE FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
     IF NOT FOUND THEN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
@@ -7942,18 +8062,7 @@ LANGUAGE sql AS $$
         SELECT FROM pg_subscription_rel s
         WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_note_housekeeping(failures integer, holders text[]) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    now timestamptz := clock_timestamp();
-BEGIN
-    DELETE FROM @extschema@.inbox_housekeeping_status s
-    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
-    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
-    VALUES (now, failures, holders)
-    ON CONFLICT DO NOTHING;
-END $$;
-
+-- Locks the instances and messages that it changes, but skips those that are locked. Closes the gate if it rotates.
 -- Other joins than nested loops would read all instances or all claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
 RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
@@ -7962,7 +8071,10 @@ DECLARE
     failures   integer;
     holders    text[];
     has_locked boolean := false;
-    waits_long boolean;
+    is_retry   boolean;
+    -- A transaction does not wait for its own lock, and would seal its own claim. This is asked first, because the work
+    -- below takes the gate, too, but only to give claims back.
+    has_claims boolean := EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid());
 BEGIN
     IF (batch_size >= 1) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_raise_invalid(
@@ -7979,10 +8091,10 @@ BEGIN
     FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
     failures := coalesce(failures, 0);
 
-    -- A long wait at the gate comes before any row is locked. Otherwise it could deadlock with a consumer that has a
-    -- claim.
-    waits_long := failures > 0 AND @extschema@._inbox_gate_adapts();
-    IF waits_long THEN
+    -- After a failed attempt, the rotation comes before any row is locked. Otherwise it could wait again for a consumer
+    -- that is waiting for such a row.
+    is_retry := failures > 0;
+    IF is_retry AND NOT has_claims THEN
         SELECT e.* INTO failures, holders, rotated, has_locked
         FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
@@ -7990,19 +8102,23 @@ BEGIN
         SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
         FROM @extschema@._inbox_expire_messages(batch_size) AS e;
         more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
+        PERFORM @extschema@._inbox_forget_types();
     END IF;
-    IF NOT waits_long THEN
+    IF NOT is_retry AND NOT has_claims THEN
         SELECT e.* INTO failures, holders, rotated, has_locked
         FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
     END IF;
 
     -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
     IF has_locked THEN
-        more := more OR waits_long OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+        more := more OR is_retry OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
     ELSIF @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500) THEN
         more := true;
     END IF;
-    PERFORM @extschema@._inbox_note_housekeeping(failures, holders);
+    DELETE FROM @extschema@.inbox_housekeeping_status s
+    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
+    VALUES (clock_timestamp(), failures, holders) ON CONFLICT DO NOTHING;
     RETURN NEXT;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
@@ -8260,23 +8376,12 @@ BEGIN
     END LOOP;
 END $$;
 
--- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a
--- statement with ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by
--- EXECUTE, nothing is replaced.
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. A trigger
+-- cannot see an ON CONFLICT clause, which therefore never applies.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    statements text;
 BEGIN
-    GET DIAGNOSTICS statements = PG_CONTEXT;
-    statements := statements || current_query();
-    IF statements IS NULL     -- a subscription
-        -- A dump sets both.
-        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'
-        OR statements ~* '(copy|into)[[:space:]][^;(]*inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
-    THEN
-        DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
-    END IF;
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
     RETURN NEW;
 END $$;
 DO $$
@@ -9023,6 +9128,7 @@ END;
 COMMENT ON FUNCTION @extschema@.inbox_metrics() IS
     'returns metrics for an exporter, with names and labels that follow the conventions of OpenMetrics';
 -- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
+-- Takes the exclusive lock of each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -9044,7 +9150,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_reset() IS
     'for tests: forgets all claims, messages and sequence instances, and keeps declarations, settings and privileges';
--- Access. The functions run with the privileges of their caller, and PUBLIC has none.
+-- Access. The functions run with the privileges of their caller, and PUBLIC can only call inbox_done().
 
 -- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new
 -- name.
@@ -9110,34 +9216,6 @@ LANGUAGE sql STABLE AS $$
        OR pg_describe_object(s.catalog, s.id, 0) IS NULL
 $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_former_grants()
-RETURNS TABLE (grantee oid, privilege text, name name, is_grantable boolean)
-LANGUAGE sql STABLE AS $$
-    SELECT a.grantee, a.privilege_type, o.name, a.is_grantable
-    FROM @extschema@._inbox_former_objects() o CROSS JOIN aclexplode(o.acl) AS a
-    WHERE a.grantee <> o.owner AND o.column_name IS NULL
-$$;
-
--- Which access each role had. Three privileges of every version show it, so a single extra grant does not.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses()
-RETURNS TABLE (grantee oid, access text, is_grantable boolean)
-LANGUAGE sql STABLE AS $$
-    SELECT g.grantee, m.access, bool_and(g.is_grantable)
-    FROM (VALUES
-        ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
-        ('consumer', 'INSERT', '{inbox_claim_0}'),
-        ('consumer', 'INSERT', '{sequenced_message}'),
-        ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
-        ('monitor', 'SELECT', '{inbox_dead_letters}'),
-        ('monitor', 'SELECT', '{inbox_sequences}'),
-        ('operator', 'EXECUTE', '{inbox_retry}'),
-        ('operator', 'EXECUTE', '{inbox_housekeeping}'),
-        ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
-    JOIN @extschema@._inbox_former_grants() g ON g.privilege = m.privilege AND g.name = ANY (m.any_of)
-    GROUP BY g.grantee, m.access
-    HAVING count(DISTINCT m.any_of) = 3
-$$;
-
 -- What others than the owner may do now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_grants()
 RETURNS TABLE (grantee oid, privilege text, target text, is_grantable boolean)
@@ -9166,12 +9244,47 @@ LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
 LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
-    had AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_grants()),
-    had_access AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_accesses()),
     object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
+    had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
+        SELECT a.grantee, a.privilege_type, f.name, a.is_grantable FROM former f CROSS JOIN aclexplode(f.acl) AS a
+        WHERE a.grantee <> f.owner AND f.column_name IS NULL AND (a.grantee, f.name) <> (0, 'inbox_done')),
+    -- Three privileges of every version show an access, so a single extra grant does not.
+    had_access AS MATERIALIZED (
+        SELECT h.grantee, m.access, bool_and(h.is_grantable) AS is_grantable
+        FROM (VALUES
+            ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
+            ('consumer', 'INSERT', '{inbox_claim_0}'),
+            ('consumer', 'INSERT', '{sequenced_message}'),
+            ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
+            ('monitor', 'SELECT', '{inbox_dead_letters}'),
+            ('monitor', 'SELECT', '{inbox_sequences}'),
+            ('operator', 'EXECUTE', '{inbox_retry}'),
+            ('operator', 'EXECUTE', '{inbox_housekeeping}'),
+            ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
+        JOIN had h ON h.privilege = m.privilege AND h.name = ANY (m.any_of)
+        GROUP BY h.grantee, m.access
+        HAVING count(DISTINCT m.any_of) = 3),
     -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
     known (name) AS (
         SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    -- Each new privilege, and the older object that it serves. Without one, the role must have read all relations.
+    added (privilege, name, serves) AS (
+        SELECT r.privilege, r.name, CASE
+            WHEN r.privilege = 'SELECT' AND r.access <> 'any' THEN NULL
+            WHEN r.access = 'operator' AND r.privilege <> 'TRUNCATE' THEN 'sequence_type'
+            ELSE 'inbox_claim_0'
+        END
+        FROM @extschema@._inbox_relation_privileges() r
+        WHERE r.column_name IS NULL AND coalesce(r.added_with, r.name) NOT IN (SELECT k.name FROM known k)
+        UNION ALL
+        SELECT 'EXECUTE', v.* FROM (VALUES ('inbox_postpone', 'inbox_record_failure'),
+            ('inbox_pause', 'inbox_declare_sequence'), ('inbox_resume', 'inbox_declare_sequence')) AS v (name, serves)
+        WHERE v.name NOT IN (SELECT k.name FROM known k)),
+    reader AS (
+        SELECT h.grantee, bool_and(h.is_grantable) AS is_grantable FROM had h WHERE h.privilege = 'SELECT'
+        GROUP BY h.grantee
+        HAVING array_agg(h.name) @> ARRAY(
+            SELECT o.name FROM object o JOIN known k ON k.name = o.name WHERE o.kind IN ('TABLE', 'VIEW'))),
     -- A role that could run internal functions needs those behind each public function that it may call.
     insider AS (
         SELECT h.grantee, h.is_grantable FROM had h JOIN object o ON o.name = h.name AND o.is_internal
@@ -9193,6 +9306,15 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
         SELECT a.grantee, p.privilege, p.target, a.is_grantable
         FROM had_access a CROSS JOIN @extschema@._inbox_privileges(a.access) p
         WHERE p.added_with NOT IN (SELECT k.name FROM known k)
+        UNION
+        SELECT h.grantee, a.privilege, o.target, h.is_grantable
+        FROM added a JOIN object o ON o.name = a.name JOIN had h ON h.name = a.serves AND h.privilege = a.privilege
+        UNION
+        SELECT r.grantee, a.privilege, o.target, r.is_grantable
+        FROM added a JOIN object o ON o.name = a.name JOIN reader r ON a.serves IS NULL
+        UNION
+        -- A handler may have switched to any role. This function only ends the commit guard of its own transaction.
+        SELECT 0, 'EXECUTE', o.target, false FROM object o WHERE o.name = 'inbox_done'
         UNION
         SELECT c.grantee, 'EXECUTE', o.target, c.is_grantable
         FROM caller c JOIN object o ON o.is_internal AND o.access IN (c.access, 'any')
@@ -9235,7 +9357,9 @@ BEGIN
           AND d.defaclrole IN (SELECT o.owner FROM @extschema@._inbox_objects() o)
         INTERSECT
         SELECT @extschema@._inbox_grantee(g.grantee) FROM @extschema@._inbox_grants() g
-        WHERE g.target IN (SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal)) AS r (name);
+        WHERE g.target IN (
+            SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal AND o.name <> 'inbox_done')
+    ) AS r (name);
     IF roles IS NOT NULL THEN
         RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
             DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
@@ -9244,8 +9368,9 @@ BEGIN
 END $$;
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.
 --
--- A function with a SET clause is an entry point. Each session plans each of its statements once, and never plans to
--- read a whole table: a table that is small now can be large in a minute.
+-- A function with a SET clause is an entry point, and gets the planner defaults here, except those that it sets itself.
+-- With them, each session plans each statement once, and never plans to read a whole table: a table that is small now
+-- can be large in a minute.
 DO $$
 DECLARE
     -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message
@@ -9256,17 +9381,18 @@ DECLARE
     inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
         _inbox_insert_new_claims, _inbox_insert_plain_claims}';
     listed   record;
+    setting  text;
 BEGIN
     FOR listed IN
-        SELECT o.*, p.proconfig IS NOT NULL AS is_entry_point
+        SELECT o.*, p.proconfig
         FROM @extschema@._inbox_objects() o JOIN pg_proc p ON (p.tableoid, p.oid) = (o.catalog, o.id)
     LOOP
-        IF listed.is_entry_point THEN
-            EXECUTE format('ALTER %s SET plan_cache_mode TO force_generic_plan', listed.target);
-            EXECUTE format('ALTER %s SET enable_seqscan TO off', listed.target);
-            IF listed.name <> ALL (frequent) THEN
-                EXECUTE format('ALTER %s SET jit TO off', listed.target);
-            END IF;
+        IF listed.proconfig IS NOT NULL THEN
+            FOREACH setting IN ARRAY '{plan_cache_mode=force_generic_plan, enable_seqscan=off, jit=off}'::text[] LOOP
+                CONTINUE WHEN setting = 'jit=off' AND listed.name = ANY (frequent)
+                    OR listed.proconfig::text ~ split_part(setting, '=', 1);
+                EXECUTE format('ALTER %s SET %s', listed.target, setting);
+            END LOOP;
         ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
             EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
         END IF;

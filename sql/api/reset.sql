@@ -1,4 +1,5 @@
 -- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
+-- Takes the exclusive lock of each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN

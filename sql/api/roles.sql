@@ -1,4 +1,4 @@
--- Access. The functions run with the privileges of their caller, and PUBLIC has none.
+-- Access. The functions run with the privileges of their caller, and PUBLIC can only call inbox_done().
 
 -- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new
 -- name.

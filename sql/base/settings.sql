@@ -87,23 +87,12 @@ BEGIN
     END LOOP;
 END $$;
 
--- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. But a
--- statement with ON CONFLICT decides for itself. Only its text tells a trigger so. If the text is hidden, as by
--- EXECUTE, nothing is replaced.
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. A trigger
+-- cannot see an ON CONFLICT clause, which therefore never applies.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    statements text;
 BEGIN
-    GET DIAGNOSTICS statements = PG_CONTEXT;
-    statements := statements || current_query();
-    IF statements IS NULL     -- a subscription
-        -- A dump sets both.
-        OR current_setting('row_security') = 'off' AND current_setting('check_function_bodies') = 'off'
-        OR statements ~* '(copy|into)[[:space:]][^;(]*inbox_setting' AND statements !~* '[[:<:]]conflict[[:>:]]'
-    THEN
-        DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
-    END IF;
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
     RETURN NEW;
 END $$;
 DO $$

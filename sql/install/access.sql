@@ -12,34 +12,6 @@ LANGUAGE sql STABLE AS $$
        OR pg_describe_object(s.catalog, s.id, 0) IS NULL
 $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_former_grants()
-RETURNS TABLE (grantee oid, privilege text, name name, is_grantable boolean)
-LANGUAGE sql STABLE AS $$
-    SELECT a.grantee, a.privilege_type, o.name, a.is_grantable
-    FROM @extschema@._inbox_former_objects() o CROSS JOIN aclexplode(o.acl) AS a
-    WHERE a.grantee <> o.owner AND o.column_name IS NULL
-$$;
-
--- Which access each role had. Three privileges of every version show it, so a single extra grant does not.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_former_accesses()
-RETURNS TABLE (grantee oid, access text, is_grantable boolean)
-LANGUAGE sql STABLE AS $$
-    SELECT g.grantee, m.access, bool_and(g.is_grantable)
-    FROM (VALUES
-        ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
-        ('consumer', 'INSERT', '{inbox_claim_0}'),
-        ('consumer', 'INSERT', '{sequenced_message}'),
-        ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
-        ('monitor', 'SELECT', '{inbox_dead_letters}'),
-        ('monitor', 'SELECT', '{inbox_sequences}'),
-        ('operator', 'EXECUTE', '{inbox_retry}'),
-        ('operator', 'EXECUTE', '{inbox_housekeeping}'),
-        ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
-    JOIN @extschema@._inbox_former_grants() g ON g.privilege = m.privilege AND g.name = ANY (m.any_of)
-    GROUP BY g.grantee, m.access
-    HAVING count(DISTINCT m.any_of) = 3
-$$;
-
 -- What others than the owner may do now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_grants()
 RETURNS TABLE (grantee oid, privilege text, target text, is_grantable boolean)
@@ -68,12 +40,47 @@ LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
 LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
-    had AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_grants()),
-    had_access AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_accesses()),
     object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
+    had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
+        SELECT a.grantee, a.privilege_type, f.name, a.is_grantable FROM former f CROSS JOIN aclexplode(f.acl) AS a
+        WHERE a.grantee <> f.owner AND f.column_name IS NULL AND (a.grantee, f.name) <> (0, 'inbox_done')),
+    -- Three privileges of every version show an access, so a single extra grant does not.
+    had_access AS MATERIALIZED (
+        SELECT h.grantee, m.access, bool_and(h.is_grantable) AS is_grantable
+        FROM (VALUES
+            ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
+            ('consumer', 'INSERT', '{inbox_claim_0}'),
+            ('consumer', 'INSERT', '{sequenced_message}'),
+            ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
+            ('monitor', 'SELECT', '{inbox_dead_letters}'),
+            ('monitor', 'SELECT', '{inbox_sequences}'),
+            ('operator', 'EXECUTE', '{inbox_retry}'),
+            ('operator', 'EXECUTE', '{inbox_housekeeping}'),
+            ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
+        JOIN had h ON h.privilege = m.privilege AND h.name = ANY (m.any_of)
+        GROUP BY h.grantee, m.access
+        HAVING count(DISTINCT m.any_of) = 3),
     -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
     known (name) AS (
         SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    -- Each new privilege, and the older object that it serves. Without one, the role must have read all relations.
+    added (privilege, name, serves) AS (
+        SELECT r.privilege, r.name, CASE
+            WHEN r.privilege = 'SELECT' AND r.access <> 'any' THEN NULL
+            WHEN r.access = 'operator' AND r.privilege <> 'TRUNCATE' THEN 'sequence_type'
+            ELSE 'inbox_claim_0'
+        END
+        FROM @extschema@._inbox_relation_privileges() r
+        WHERE r.column_name IS NULL AND coalesce(r.added_with, r.name) NOT IN (SELECT k.name FROM known k)
+        UNION ALL
+        SELECT 'EXECUTE', v.* FROM (VALUES ('inbox_postpone', 'inbox_record_failure'),
+            ('inbox_pause', 'inbox_declare_sequence'), ('inbox_resume', 'inbox_declare_sequence')) AS v (name, serves)
+        WHERE v.name NOT IN (SELECT k.name FROM known k)),
+    reader AS (
+        SELECT h.grantee, bool_and(h.is_grantable) AS is_grantable FROM had h WHERE h.privilege = 'SELECT'
+        GROUP BY h.grantee
+        HAVING array_agg(h.name) @> ARRAY(
+            SELECT o.name FROM object o JOIN known k ON k.name = o.name WHERE o.kind IN ('TABLE', 'VIEW'))),
     -- A role that could run internal functions needs those behind each public function that it may call.
     insider AS (
         SELECT h.grantee, h.is_grantable FROM had h JOIN object o ON o.name = h.name AND o.is_internal
@@ -95,6 +102,15 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
         SELECT a.grantee, p.privilege, p.target, a.is_grantable
         FROM had_access a CROSS JOIN @extschema@._inbox_privileges(a.access) p
         WHERE p.added_with NOT IN (SELECT k.name FROM known k)
+        UNION
+        SELECT h.grantee, a.privilege, o.target, h.is_grantable
+        FROM added a JOIN object o ON o.name = a.name JOIN had h ON h.name = a.serves AND h.privilege = a.privilege
+        UNION
+        SELECT r.grantee, a.privilege, o.target, r.is_grantable
+        FROM added a JOIN object o ON o.name = a.name JOIN reader r ON a.serves IS NULL
+        UNION
+        -- A handler may have switched to any role. This function only ends the commit guard of its own transaction.
+        SELECT 0, 'EXECUTE', o.target, false FROM object o WHERE o.name = 'inbox_done'
         UNION
         SELECT c.grantee, 'EXECUTE', o.target, c.is_grantable
         FROM caller c JOIN object o ON o.is_internal AND o.access IN (c.access, 'any')
@@ -137,7 +153,9 @@ BEGIN
           AND d.defaclrole IN (SELECT o.owner FROM @extschema@._inbox_objects() o)
         INTERSECT
         SELECT @extschema@._inbox_grantee(g.grantee) FROM @extschema@._inbox_grants() g
-        WHERE g.target IN (SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal)) AS r (name);
+        WHERE g.target IN (
+            SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal AND o.name <> 'inbox_done')
+    ) AS r (name);
     IF roles IS NOT NULL THEN
         RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
             DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',

@@ -31,16 +31,6 @@ LANGUAGE sql STABLE AS $$
         OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
 $$;
 
--- The internal functions that any version has installed. Each one has this comment, unless the inbox was restored
--- without any.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_installed_internals() RETURNS SETOF regprocedure
-LANGUAGE sql STABLE AS $$
-    SELECT p.oid::regprocedure FROM pg_proc p
-    WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_'
-      AND (obj_description(p.oid, 'pg_proc') = 'internal'
-          OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
-$$;
-
 -- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
 -- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
 -- rest.
@@ -52,12 +42,15 @@ BEGIN
     PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regprocedure has quoted the names
     keep := keep || ARRAY['@extschema@._inbox_functions()', '@extschema@._inbox_relations()',
         '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
-        '@extschema@._inbox_installed_internals()', '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
+        '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
     LOOP
-        SELECT string_agg(f.id::text, ', ') INTO unused
-        FROM @extschema@._inbox_installed_internals() AS f (id)
-        WHERE f.id <> ALL (keep)
-          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = f.id);
+        -- Those of every version have this comment, unless the inbox was restored without any.
+        SELECT string_agg(p.oid::regprocedure::text, ', ') INTO unused
+        FROM pg_proc p
+        WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_' AND p.oid <> ALL (keep)
+          AND (obj_description(p.oid, 'pg_proc') = 'internal'
+              OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
+          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid);
         EXIT WHEN unused IS NULL;
         EXECUTE 'DROP ROUTINE ' || unused;
     END LOOP;

@@ -13,10 +13,10 @@ SET LOCAL search_path TO pg_catalog, pg_temp;
 
 -- The former owner could have changed the lists, and an extension can only replace its own members.
 DROP FUNCTION IF EXISTS @extschema@._inbox_functions(), @extschema@._inbox_relations(),
-@extschema@._inbox_relation_privileges(),
-    @extschema@._inbox_schema(), @extschema@._inbox_objects(), @extschema@._inbox_installed_internals(),
+    @extschema@._inbox_relation_privileges(), @extschema@._inbox_schema(), @extschema@._inbox_objects(),
     @extschema@._inbox_drop_internals(oid[]);
 @include sql/install/inventory.list
+@include sql/install/foreign.sql
 SELECT @extschema@._inbox_drop_internals(keep => '{}'::oid[]);
 
 -- The schema may contain other objects, and DROP EXTENSION must not drop them.

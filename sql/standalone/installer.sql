@@ -49,6 +49,7 @@ BEGIN
 
 @include sql/install/snapshot.sql
 @include sql/install/inventory.list
+@include sql/install/foreign.sql
 @include sql/standalone.list
 @include sql/standalone/access.sql
 $script$, '@extschema@', home),

@@ -20,4 +20,5 @@ WHERE n.relnamespace = 'inbox_upgrade'::regnamespace AND n.relkind = 'r' AND NOT
 DROP SCHEMA inbox_upgrade CASCADE;
 SET client_min_messages = warning;
 SET search_path = :"schema";
+SET inbox_install.has_new_tables = on;     -- they are not tables of the user
 \ir ../../client/inbox.sql

@@ -1,0 +1,37 @@
+-- Refuses to replace or adopt an object that is not the inbox's. It runs no code of the installed version, because a
+-- superuser who moves an inbox to the extension cannot trust it.
+DO $$
+DECLARE
+    home      regclass := to_regclass('@extschema@.sequenced_message');
+    -- NULL if the inbox was an extension until now, which has all objects.
+    installed integer[] := string_to_array(substring(
+        pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
+    obstacles text;
+BEGIN
+    SELECT string_agg(o.identity, '; ' ORDER BY o.identity) INTO obstacles
+    FROM @extschema@._inbox_objects() o
+    JOIN jsonb_to_recordset(current_setting('inbox_install.snapshot')::jsonb)
+        AS s (catalog oid, id oid, column_name name) ON (s.catalog, s.id) = (o.catalog, o.id) AND s.column_name IS NULL
+    CROSS JOIN obj_description(o.id, o.catalog::regclass::name) AS comment
+    WHERE o.edition <> 'extension' AND CASE
+        WHEN home IS NULL OR to_regclass('@extschema@.sequential_inbox_idempotence') IS NULL THEN true
+        WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
+        -- Internal objects have this comment, unless the inbox was restored without any.
+        WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
+            THEN comment IS DISTINCT FROM 'internal' AND obj_description(home, 'pg_class') IS NOT NULL
+        -- The version that has added each public object.
+        ELSE installed < CASE
+            WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'
+            WHEN o.name ~ '^inbox_(take|put|done|poll|record_failure|fail_attempt|receive_batch|reset|run_housekeeping)'
+                OR o.name ~ '^inbox_(consumers|metrics|settings|.*_status)$|former_type' THEN '{0,5}'
+            WHEN o.name ~ '^inbox_(claim_(kept|returned|run)|messages|packed)'
+                OR o.identity ~ '[(].*uuid' AND o.identity !~ 'claim[(]text,uuid[)]' THEN '{0,4}'::integer[]
+        END
+    END;
+    IF obstacles IS NOT NULL THEN
+        RAISE duplicate_object USING
+            MESSAGE = 'the schema has other objects with the names of the inbox''s',
+            DETAIL = obstacles,
+            HINT = 'Rename them, or give the inbox a schema of its own.';
+    END IF;
+END $$;
