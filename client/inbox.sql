@@ -576,7 +576,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
 
     ('operator', 'INSERT UPDATE DELETE',
         '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
-    ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'sequence_former_type.noted_at'),
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'inbox_paused_consumer'),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
@@ -668,7 +668,8 @@ BEGIN
         AS s (catalog oid, id oid, column_name name) ON (s.catalog, s.id) = (o.catalog, o.id) AND s.column_name IS NULL
     CROSS JOIN obj_description(o.id, o.catalog::regclass::name) AS comment
     WHERE o.edition <> 'extension' AND CASE
-        WHEN home IS NULL OR to_regclass('@extschema@.sequential_inbox_idempotence') IS NULL THEN true
+        WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = home AND a.attname = 'idempotence_id')
+            THEN true     -- there is no inbox yet
         WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
         -- Internal objects have this comment, unless the inbox was restored without any.
         WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'

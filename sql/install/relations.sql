@@ -53,7 +53,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
 
     ('operator', 'INSERT UPDATE DELETE',
         '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
-    ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'sequence_former_type.noted_at'),
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'inbox_paused_consumer'),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),

@@ -59,7 +59,7 @@ BEGIN
         SELECT p.class, p.object
         FROM part p CROSS JOIN regexp_matches(p.code, ':funcid ([0-9]+)', 'g') AS used
         JOIN pg_proc f ON f.oid = used[1]::oid
-        WHERE f.provolatile <> 'i' AND f.proname NOT IN ('clock_timestamp', 'gen_random_uuid')
+        WHERE f.provolatile <> 'i' AND f.proname NOT IN ('now', 'clock_timestamp', 'gen_random_uuid')
         UNION
         SELECT 'pg_trigger'::regclass, t.oid FROM pg_trigger t WHERE t.tgrelid = ANY (members) AND NOT t.tgisinternal
         UNION

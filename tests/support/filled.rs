@@ -75,6 +75,9 @@ pub fn goes_on(session: &mut Session) {
         assert!(!claim(session, id), "{id}");
     }
     session.run(GO_ON);
+    let retention = "SELECT _inbox_ring_retention()::text";
+    assert_eq!(session.value::<String>(retention, &[]), "1 mon 2 days");
+    session.run("UPDATE sequence_type SET retention = '14 days' WHERE name = 'steps'");
     rotate(session);
     assert!(claim(session, "first"), "its retention is over");
     assert!(!claim(session, "second") && !claim(session, "third"));
