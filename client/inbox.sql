@@ -288,6 +288,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_mark_all_processed(sequence_type, text, text[], timestamp with time zone)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_claim_range(text, text, timestamp with time zone, integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_stream_claims(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_guard_commit(boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_fast_find(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_stored(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_stores(bigint, text)']),
@@ -296,6 +297,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_read_parameter(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_count(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_count_many(text, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_begin_waits(text, text, text[], text[], text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_end_waits()']),
     ('internal', 'any', 'extension', ARRAY['_inbox_check_dump(regclass)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_write_filter()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_library_samples()']),
@@ -484,7 +487,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_guard_commit(boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], integer, bigint[], bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], integer, bigint[])']),
@@ -534,7 +536,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
-    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
+    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq, _inbox_last_take_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
     ('both', 'nothing',
         '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
@@ -568,6 +570,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         inbox_housekeeping_status, inbox_consumers}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
+    ('consumer', 'SELECT UPDATE', '{_inbox_last_take_seq}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
     ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
     ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
@@ -5533,6 +5536,22 @@ END $$;
 --
 -- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
 -- and so does a rollback. It therefore never outlives its transaction, and it writes nothing.
+--
+-- Each edition has its own _inbox_guard_commit() and inbox_done(). They keep three facts, since each can be lost alone:
+--
+--     the cursor                survives RESET ALL, but ROLLBACK TO does not reopen it after inbox_done()
+--     the setting inbox.guard   is "open" until inbox_done(), and follows ROLLBACK TO
+--     that a take was called    survives both, and ends with the transaction
+
+-- Without the library, currval() of this sequence has the start of the session's last transaction that called
+-- inbox_take(). Unlike a setting, it survives a rollback. Citus would restrict its values on each node.
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        CREATE UNLOGGED SEQUENCE IF NOT EXISTS @extschema@._inbox_last_take_seq;
+        COMMENT ON SEQUENCE @extschema@._inbox_last_take_seq IS 'internal';
+    END IF;
+END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_not_done() RETURNS integer
 LANGUAGE plpgsql AS $$
@@ -5544,44 +5563,13 @@ BEGIN
             'Turn autocommit off, and do not commit in the handler.';
 END $$;
 
+-- Whether a take of this transaction is not done.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
+    RETURN current_setting('inbox.guard', true) IS NOT DISTINCT FROM 'open'
+        OR EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
 END $$;
-
--- Returns its argument.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF is_taken AND (
-        current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' OR NOT @extschema@._inbox_is_guarded())
-    THEN
-        EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD FOR SELECT @extschema@._inbox_raise_not_done()';
-    END IF;
-    PERFORM set_config('inbox.take_was_called', 'on', true);
-    RETURN is_taken;
-END $$;
-
--- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    guard refcursor := 'inbox_commit_guard';
-BEGIN
-    CLOSE guard;
-EXCEPTION
-    WHEN invalid_cursor_name THEN     -- nothing was taken
-        IF current_setting('inbox.take_was_called', true) IS DISTINCT FROM 'on' THEN
-            RAISE invalid_transaction_termination USING
-                MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
-                DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
-                HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
-                    'Do not commit or roll back in the handler.';
-        END IF;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_done IS
-    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 -- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
 -- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
 
@@ -8163,6 +8151,14 @@ LANGUAGE sql RETURN event;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
 LANGUAGE plpgsql AS $$ BEGIN END $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
+    intent text, sequence text, types text[], keys text[], contexts text[])
+RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_waits() RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
 -- There are no fast paths.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN NULL::text[];
@@ -8240,6 +8236,63 @@ LANGUAGE sql RETURN @extschema@._inbox_take_message(
 COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
     'for later';
+
+-- Writes no row, and needs no transaction id. An assignment is not a statement for the executor, unlike PERFORM.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    last_take regclass := to_regclass('@extschema@._inbox_last_take_seq');
+    ignored   text;
+BEGIN
+    IF has_sequence_privilege(last_take, 'UPDATE') THEN     -- grants "on all tables" do not include it
+        ignored := setval(last_take, (extract(epoch FROM now()) * 1000000)::bigint);
+    END IF;
+    ignored := set_config('inbox.guard',
+        CASE WHEN is_taken OR current_setting('inbox.guard', true) = 'open' THEN 'open' ELSE 'done' END, true);
+    BEGIN
+        IF is_taken THEN
+            EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD '
+                'FOR SELECT @extschema@._inbox_raise_not_done()';
+        END IF;
+    EXCEPTION
+        WHEN duplicate_cursor THEN NULL;
+    END;
+    RETURN is_taken;
+END $$;
+
+-- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error. It calls no
+-- function of the inbox, because a handler may have changed to a role without access.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    guard    refcursor := 'inbox_commit_guard';
+    has_take boolean := current_setting('inbox.guard', true) <> '';
+    ignored  text;
+BEGIN
+    BEGIN
+        CLOSE guard;
+        has_take := true;
+    EXCEPTION
+        WHEN invalid_cursor_name THEN NULL;
+    END;
+    IF has_take IS NOT TRUE THEN
+        BEGIN
+            has_take := currval(to_regclass('@extschema@._inbox_last_take_seq')) = extract(epoch FROM now()) * 1000000;
+        EXCEPTION
+            WHEN object_not_in_prerequisite_state OR insufficient_privilege THEN NULL;
+        END;
+    END IF;
+    IF has_take IS NOT TRUE THEN
+        RAISE invalid_transaction_termination USING
+            MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+            DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+            HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
+                'Do not commit or roll back in the handler.';
+    END IF;
+    ignored := set_config('inbox.guard', 'done', true);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_done IS
+    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text

@@ -34,6 +34,7 @@ pub extern "C-unwind" fn _PG_init() {
         unsafe { std::env::set_var("RUST_LIB_BACKTRACE", "0") };
     }
     settings::define();
+    api::guard::register();
     base::shape::register();
     statistics::register();
     worker::register();

@@ -7,6 +7,8 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::ffi::c_void;
+use std::ptr;
 use std::time::Instant;
 
 use pgrx::iter::TableIterator;
@@ -47,6 +49,8 @@ impl Places {
 
 thread_local! {
     static PLACES: RefCell<Places> = RefCell::default();
+    /// With the level of subtransactions at which each one began.
+    static WAITS_IN_SQL: RefCell<Vec<(i32, Wait)>> = RefCell::default();
 }
 
 /// Reserves the shared memory if the postmaster is loading the library.
@@ -57,6 +61,11 @@ thread_local! {
 pub fn register() {
     if is_preloaded() {
         pg_shmem_init!(TABLE = shareable(Table::empty(now())));
+        // SAFETY: the library is never unloaded.
+        unsafe {
+            pg_sys::RegisterXactCallback(Some(end_waits_of_transaction), ptr::null_mut());
+            pg_sys::RegisterSubXactCallback(Some(end_waits_of_subtransaction), ptr::null_mut());
+        }
     }
 }
 
@@ -120,15 +129,15 @@ pub fn count(kind: Kind, name: &str, counter: Counter, number: usize) {
 
 /// A wait for other transactions. Its end is counted too if it ends with an error.
 #[must_use = "the wait ends when this is dropped"]
-pub struct Wait<'a> {
+pub struct Wait {
     kind: Kind,
-    name: &'a str,
+    name: String,
     began: Instant,
 }
 
-impl<'a> Wait<'a> {
+impl Wait {
     /// Begins a wait for messages that are in flight, if there are any and this session counts.
-    pub fn begin(kind: Kind, name: &'a str, in_flight: impl FnOnce() -> usize) -> Option<Self> {
+    pub fn begin(kind: Kind, name: &str, in_flight: impl FnOnce() -> usize) -> Option<Self> {
         if !is_on() {
             return None;
         }
@@ -139,25 +148,55 @@ impl<'a> Wait<'a> {
         count(kind, name, Counter::Waited, number);
         Some(Self {
             kind,
-            name,
+            name: name.to_owned(),
             began: Instant::now(),
         })
     }
 
     /// Does the same for one message.
-    pub fn begin_if(
-        kind: Kind,
-        name: &'a str,
-        is_in_flight: impl FnOnce() -> bool,
-    ) -> Option<Self> {
+    pub fn begin_if(kind: Kind, name: &str, is_in_flight: impl FnOnce() -> bool) -> Option<Self> {
         Self::begin(kind, name, || usize::from(is_in_flight()))
+    }
+
+    /// Leaves the waiting to SQL. The wait lasts until [`end_waits`], or until an error ends the call.
+    pub fn leave_to_sql(self) {
+        // SAFETY: reads the state of this backend.
+        let level = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
+        WAITS_IN_SQL.with_borrow_mut(|waits| waits.push((level, self)));
     }
 }
 
-impl Drop for Wait<'_> {
+impl Drop for Wait {
     fn drop(&mut self) {
         let micros = self.began.elapsed().as_micros() as usize;
-        count(self.kind, self.name, Counter::WaitMicros, micros);
+        count(self.kind, &self.name, Counter::WaitMicros, micros);
+    }
+}
+
+/// Ends the waits that were left to SQL at this level of subtransactions, or at a deeper one.
+pub fn end_waits() {
+    if WAITS_IN_SQL.with_borrow(Vec::is_empty) {
+        return;
+    }
+    // SAFETY: reads the state of this backend.
+    let current = unsafe { pg_sys::GetCurrentTransactionNestLevel() };
+    WAITS_IN_SQL.with_borrow_mut(|waits| waits.retain(|(level, _)| *level < current));
+}
+
+#[pg_guard]
+extern "C-unwind" fn end_waits_of_transaction(_event: pg_sys::XactEvent::Type, _data: *mut c_void) {
+    end_waits();
+}
+
+#[pg_guard]
+extern "C-unwind" fn end_waits_of_subtransaction(
+    event: pg_sys::SubXactEvent::Type,
+    _own: pg_sys::SubTransactionId,
+    _parent: pg_sys::SubTransactionId,
+    _data: *mut c_void,
+) {
+    if event == pg_sys::SubXactEvent::SUBXACT_EVENT_ABORT_SUB {
+        end_waits();
     }
 }
 

@@ -42,22 +42,31 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_5_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_6_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
     'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
     'in_flight';
 
+-- The library takes a new message that may run now. In all other cases, it calls _inbox_take_message().
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
     type text DEFAULT NULL,
     "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
-LANGUAGE sql RETURN @extschema@._inbox_take_message(
-    consumer, id, context, payload, type, "position", message_key, headers, payload_text);
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
 COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
     'for later';
+
+-- Makes COMMIT fail until inbox_done(), if a message "is_taken". Returns its argument.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_guard_commit_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_done_6_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_done IS
+    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 
 -- Does _inbox_find_in_ring(). NULL: SQL must do it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
@@ -93,3 +102,13 @@ LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_3_wrapper';
 -- Counts an event n times. The results of inbox_claim() are the events claimed and claim_duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
 LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_many_5_wrapper';
+
+-- Counts in inbox_stat the messages of a batch that will wait for another transaction. Their wait lasts until
+-- _inbox_end_waits(), or until an error. Expects the lock of the declarations, and takes the gate of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
+    intent text, sequence text, types text[], keys text[], contexts text[])
+RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_begin_waits_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_waits() RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_end_waits_6_wrapper';

@@ -11,7 +11,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
-    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq}'),
+    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq, _inbox_last_take_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
     ('both', 'nothing',
         '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
@@ -45,6 +45,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         inbox_housekeeping_status, inbox_consumers}', NULL),
 
     ('consumer', 'SELECT', '{buffered_message}', NULL),
+    ('consumer', 'SELECT UPDATE', '{_inbox_last_take_seq}', NULL),
     ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
     ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
     ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),

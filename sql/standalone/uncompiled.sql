@@ -8,6 +8,14 @@ LANGUAGE sql RETURN event;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
 LANGUAGE plpgsql AS $$ BEGIN END $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
+    intent text, sequence text, types text[], keys text[], contexts text[])
+RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_waits() RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
 -- There are no fast paths.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN NULL::text[];
@@ -85,6 +93,63 @@ LANGUAGE sql RETURN @extschema@._inbox_take_message(
 COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
     'for later';
+
+-- Writes no row, and needs no transaction id. An assignment is not a statement for the executor, unlike PERFORM.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    last_take regclass := to_regclass('@extschema@._inbox_last_take_seq');
+    ignored   text;
+BEGIN
+    IF has_sequence_privilege(last_take, 'UPDATE') THEN     -- grants "on all tables" do not include it
+        ignored := setval(last_take, (extract(epoch FROM now()) * 1000000)::bigint);
+    END IF;
+    ignored := set_config('inbox.guard',
+        CASE WHEN is_taken OR current_setting('inbox.guard', true) = 'open' THEN 'open' ELSE 'done' END, true);
+    BEGIN
+        IF is_taken THEN
+            EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD '
+                'FOR SELECT @extschema@._inbox_raise_not_done()';
+        END IF;
+    EXCEPTION
+        WHEN duplicate_cursor THEN NULL;
+    END;
+    RETURN is_taken;
+END $$;
+
+-- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error. It calls no
+-- function of the inbox, because a handler may have changed to a role without access.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    guard    refcursor := 'inbox_commit_guard';
+    has_take boolean := current_setting('inbox.guard', true) <> '';
+    ignored  text;
+BEGIN
+    BEGIN
+        CLOSE guard;
+        has_take := true;
+    EXCEPTION
+        WHEN invalid_cursor_name THEN NULL;
+    END;
+    IF has_take IS NOT TRUE THEN
+        BEGIN
+            has_take := currval(to_regclass('@extschema@._inbox_last_take_seq')) = extract(epoch FROM now()) * 1000000;
+        EXCEPTION
+            WHEN object_not_in_prerequisite_state OR insufficient_privilege THEN NULL;
+        END;
+    END IF;
+    IF has_take IS NOT TRUE THEN
+        RAISE invalid_transaction_termination USING
+            MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+            DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+            HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
+                'Do not commit or roll back in the handler.';
+    END IF;
+    ignored := set_config('inbox.guard', 'done', true);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_done IS
+    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text

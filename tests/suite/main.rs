@@ -6,7 +6,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod batches;
+mod compiled_take;
 mod faults;
+mod guard;
 mod install;
 mod layers;
 mod limits;

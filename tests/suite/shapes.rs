@@ -38,8 +38,8 @@ fn warm(database: &Database) -> Session {
 }
 
 /// Returns such a session for the current script, and for each released one that the library supports.
-fn each_script() -> [Session; 3] {
-    ["", "VERSION '0.4.0'", "VERSION '0.3.0'"].map(|version| {
+fn each_script() -> [Session; 4] {
+    ["", "VERSION '0.5.0'", "VERSION '0.4.0'", "VERSION '0.3.0'"].map(|version| {
         let database = Database::bare();
         database.execute(&format!("CREATE EXTENSION sequential_inbox {version}"));
         warm(&database)
@@ -75,6 +75,33 @@ fn all_survive(changes: &[&str]) {
         for change in changes {
             survives(session, change, "true");
         }
+    }
+}
+
+/// Released scripts have no compiled take.
+#[test]
+fn takes_survive_changed_tables() {
+    let mut session = warm(&Database::new());
+    let take = "SELECT ARRAY[inbox_take('mail', $1::text, NULL, 'p'), inbox_take('order', $1::text, $1::text, 'p', 'placed'),
+        inbox_take('account', $1::text, $1::text, 'p', 'booked', 1)]";
+    for change in [
+        "",
+        SWAP_KEY,
+        "ALTER TABLE inbox_claim_0 ADD x int DEFAULT 7",
+        "ALTER TABLE sequential_inbox_idempotence ADD x int DEFAULT 7",
+        "ALTER TABLE inbox_paused_consumer DROP CONSTRAINT inbox_paused_consumer_pkey",
+        "ALTER TABLE sequence_former_type DROP CONSTRAINT sequence_former_type_pkey",
+        "DROP INDEX sequence_message_type_sequence_name",
+    ] {
+        session.run(&format!("BEGIN; {change}"));
+        for is_new in [true, false] {
+            assert_eq!(
+                session.value::<Vec<bool>>(take, &[&"m"]),
+                [is_new; 3],
+                "{change}"
+            );
+        }
+        session.rollback();
     }
 }
 
@@ -180,7 +207,7 @@ fn added_constraints_are_enforced() {
 
 #[test]
 fn a_claim_table_without_its_unique_key_is_an_error() {
-    let [current, four, three] = each_script();
+    let [current, five, four, three] = each_script();
     let standalone = Database::bare();
     standalone.execute(include_str!("../../client/inbox.sql"));
     let calls = [
@@ -190,14 +217,17 @@ fn a_claim_table_without_its_unique_key_is_an_error() {
         "inbox_claim('noted', 'm', 1)",
         "inbox_receive('placed', 'm', 'c')",
     ];
-    let batches = [
+    let newer = [
+        "inbox_take('billing', 'm', NULL, 'p')",
+        "inbox_take('order', 'm', 'c', 'p', 'placed')",
         "inbox_put_batch('billing', '{m}', NULL, '{p}')",
         "inbox_receive_batch('{placed}', '{m}', '{c}')",
     ];
-    // With a released script, only the library notices it.
-    for (mut session, levels, batches) in [
-        (current, 3, &batches[..]),
-        (warm(&standalone), 3, &batches),
+    // Before 0.5.0, only the library notices it.
+    for (mut session, levels, newer) in [
+        (current, 3, &newer[..]),
+        (warm(&standalone), 3, &newer),
+        (five, 3, &newer),
         (four, 1, &[]),
         (three, 1, &[]),
     ] {
@@ -206,7 +236,7 @@ fn a_claim_table_without_its_unique_key_is_an_error() {
              ALTER TABLE sequential_inbox_idempotence DROP CONSTRAINT sequential_inbox_idempotence_pkey;
              CREATE INDEX sequential_inbox_idempotence_pkey ON sequential_inbox_idempotence (message_type, idempotence_id)"
         ));
-        for call in calls.iter().chain(batches) {
+        for call in calls.iter().chain(newer) {
             for level in &ISOLATION_LEVELS[..levels] {
                 session.begin(*level);
                 assert_eq!(
@@ -277,6 +307,7 @@ fn plans_for_a_small_table_use_its_indexes() {
 fn unchanged_tables_need_no_fallback() {
     for install in [
         "",
+        "VERSION '0.5.0'",
         "VERSION '0.4.0'",
         "VERSION '0.1.0'; ALTER EXTENSION sequential_inbox UPDATE",
     ] {

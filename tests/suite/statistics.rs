@@ -96,33 +96,82 @@ fn every_answer_is_counted() {
 }
 
 #[test]
+fn takes_are_counted_in_compiled_code_and_in_sql() {
+    let (_guard, _database, mut session) = exclusive();
+    session.run(
+        "BEGIN; SELECT inbox_take('billing', 'm', NULL, 'p'), inbox_take('order', 'm', 'c', 'p', 'placed') FROM generate_series(1, 2);
+         SELECT inbox_done(); COMMIT",
+    );
+    assert_eq!(counted(&mut session, "billing"), "claimed=1 duplicate=1");
+    assert_eq!(
+        counted(&mut session, "placed"),
+        "received_process=1 received_duplicate=1"
+    );
+}
+
+/// The name that waits and for how many messages, what the first transaction calls, and what the second one calls if that differs.
+#[rustfmt::skip]
+const WAITS: &[(&str, u32, &str, &str)] = &[
+    ("billing", 1, "inbox_claim('billing', 'm')", ""),
+    ("batches", 2, "inbox_claim_batch('batches', '{m,n}')", ""),
+    ("claimed", 1, "inbox_claim('claimed', 'm', 1)", ""),
+    ("placed", 1, "inbox_receive('placed', 'm', 'c')", ""),
+    ("line", 1, "inbox_receive('line', 'received', 'c')", ""),
+    ("billing", 1, "inbox_take('billing', 'taken', NULL, 'p'), inbox_done()", ""),
+    ("billing", 1, "inbox_take('billing', 'stored', NULL, 'p'), inbox_done()", ""),
+    ("line", 1, "inbox_take('line', 'm', 'c', 'p', 'a label'), inbox_done()", ""),
+    ("line", 1, "inbox_take('line', 'stored', 'queue', 'p'), inbox_done()", ""),
+    ("numbers", 1, "inbox_take('numbers', '1', 'c', 'p', NULL, 1), inbox_done()", ""),
+    ("numbers", 1, "inbox_take('numbers', '2', 'c', 'p', NULL, 2), inbox_done()", "inbox_take('numbers', '3', 'c', 'p', NULL, 3), inbox_done()"),
+    ("placed", 1, "inbox_take('order', 'x', 'c', 'p', 'placed'), inbox_done()", "inbox_take('order', 'y', 'c', 'p', 'placed'), inbox_done()"),
+];
+
+#[test]
 fn waits_are_counted() {
     let (_guard, database, mut winner) = exclusive();
     let mut waiter = Session::new(&database);
-    winner.run("SELECT inbox_sequence('order', 'c')");
-    for (name, number, call) in [
-        ("billing", 1, "inbox_claim('billing', 'm')"),
-        ("batches", 2, "inbox_claim_batch('batches', '{m,n}')"),
-        ("claimed", 1, "inbox_claim('claimed', 'm', 1)"),
-        ("placed", 1, "inbox_receive('placed', 'm', 'c')"),
-    ] {
-        winner.run(&format!("BEGIN; SELECT {call}"));
+    winner.run(
+        "SELECT inbox_sequence('order', 'c');
+         SELECT inbox_declare_sequence('line', ordering => 'arrival'), inbox_declare_sequence('numbers', ordering => 'position');
+         SELECT inbox_put('billing', 'stored', NULL, 'p'), inbox_put('line', 'stored', 'queue', 'p')",
+    );
+    let waits = "SELECT coalesce(string_agg(name || ' ' || waited, ', '), '') FROM inbox_stat WHERE waited > 0";
+    for (name, number, first, second) in WAITS {
+        winner.run(&format!("SELECT inbox_stat_reset(); BEGIN; SELECT {first}"));
+        let call = format!("SELECT {}", if second.is_empty() { first } else { second });
         thread::scope(|scope| {
-            let call = format!("SELECT {call}");
-            let handle = blocked(scope, &database, &mut waiter, move |waiter| {
-                waiter.run(&call)
-            });
-            let counters = counted(&mut winner, name);
+            let handle = blocked(scope, &database, &mut waiter, |waiter| waiter.run(&call));
+            let meanwhile: String = winner.value(waits, &[]);
             winner.commit();
             handle.join().unwrap();
-            assert!(
-                counters.contains(&format!("waited={number}")),
-                "{name}: {counters}"
-            );
+            assert_eq!(meanwhile, format!("{name} {number}"), "{call}");
         });
+        assert_eq!(
+            winner.value::<String>(waits, &[]),
+            format!("{name} {number}"),
+            "{call}"
+        );
         let wait_time = "SELECT wait_time FROM inbox_stat WHERE name = $1";
-        assert!(winner.value::<f64>(wait_time, &[&name]) > 0.0, "{name}");
+        assert!(winner.value::<f64>(wait_time, &[&name]) > 0.0, "{call}");
     }
+}
+
+#[test]
+fn a_wait_ends_with_its_lock_timeout() {
+    let (_guard, database, mut winner) = exclusive();
+    let mut waiter = Session::new(&database);
+    let take = "SELECT inbox_take('billing', 'm', NULL, 'p')";
+    winner.run(&format!("BEGIN; {take}"));
+    for begin in ["BEGIN", "BEGIN; SAVEPOINT s"] {
+        waiter.run(&format!(
+            "SELECT inbox_stat_reset(); {begin}; SET LOCAL lock_timeout = '20ms'"
+        ));
+        assert_eq!(sqlstate(waiter.query(take, &[])), "55P03");
+        let wait_time = "SELECT wait_time FROM inbox_stat WHERE name = 'billing'";
+        assert!(database.value::<f64>(wait_time) >= 20.0, "{begin}");
+        waiter.rollback();
+    }
+    winner.rollback();
 }
 
 /// The memory for counters is limited.

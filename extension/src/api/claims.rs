@@ -10,7 +10,7 @@ use super::{simple_key, valid_key};
 use crate::base::nowait::with_lock_timeout;
 use crate::base::spi::{Db, Statement, value};
 use crate::base::{Fast, Script, UseSql, require};
-use crate::claims::store::{self, Sequenced};
+use crate::claims::store::{self, Arbiter, Sequenced};
 use crate::ordering::declared::{Ordering, Sequence, may_belong_elsewhere};
 use crate::ordering::instances::sequence_of;
 use crate::ordering::records::Records;
@@ -54,7 +54,7 @@ fn fast_sequenced(db: &Db, message_type: &str, id: &str, instance: i64) -> Fast<
         require(!may_belong_elsewhere(db, message_type, &name)?)?;
     }
     let (claims, records) = (Sequenced::open(db)?, Records::open(db)?);
-    let is_claimed = claims.claim(message_type, id, instance);
+    let is_claimed = claims.claim(message_type, id, instance, None);
     if is_claimed {
         records.resolve_failure(message_type, id, Some(instance));
     }
@@ -98,8 +98,10 @@ impl For {
 
     fn is_in_flight(self, db: &Db, name: Option<&str>, id: Option<&str>) -> bool {
         let look_up = |(name, id)| match self {
-            Self::Consumer => store::is_plain_in_flight(db, name, id),
-            Self::Instance(_) => Ok(Sequenced::open(db)?.is_in_flight(name, id)),
+            Self::Consumer => Arbiter::of_plain_consumer(db).map(|it| it.is_in_flight(name, id)),
+            Self::Instance(_) => {
+                Arbiter::of_sequence(db, false).map(|it| it.is_in_flight(name, id))
+            }
         };
         valid_key(name, id).and_then(look_up).unwrap_or(false)
     }

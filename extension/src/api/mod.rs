@@ -1,9 +1,13 @@
 //! The functions that `sql/extension/compiled.sql` declares. Each one tries its fast path, and otherwise calls SQL.
 
 mod claims;
+mod forward;
+pub mod guard;
 mod lookups;
 mod receive;
 mod released;
+mod take;
+mod waits;
 
 use crate::base::spi::keeps_snapshot;
 use crate::base::{Fast, UseSql, require};

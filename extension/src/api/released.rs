@@ -4,10 +4,23 @@ use pgrx::PgSqlErrorCode;
 use pgrx::prelude::*;
 
 use super::claims::{For, claim, claim_batch, try_claim};
-use super::receive::{CONVENTION, in_order, receive};
+use super::forward::CONVENTION;
+use super::receive::{in_order, receive};
 use crate::base::Script;
 use crate::base::spi::{Db, raise};
 use crate::ordering::instances::Instances;
+
+#[unsafe(no_mangle)]
+#[pg_guard]
+extern "C-unwind" fn inbox_receive_5_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
+    // SAFETY: Postgres passes a valid call of `inbox_receive`.
+    unsafe { receive(Script::V5, call) }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn pg_finfo_inbox_receive_5_wrapper() -> &'static pg_sys::Pg_finfo_record {
+    &CONVENTION
+}
 
 #[pg_extern(sql = false)]
 fn inbox_claim_plain_4(

@@ -18,10 +18,11 @@ pub fn require(condition: bool) -> Fast<()> {
     condition.then_some(()).ok_or(UseSql)
 }
 
-/// The version of the calling script: 0.3.0, 0.4.0 or 0.5.0. The number at the end of a symbol tells it.
+/// The version of the calling script: 0.3.0 to 0.6.0. The number at the end of a symbol tells it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Script {
     V3,
     V4,
     V5,
+    V6,
 }

@@ -210,7 +210,7 @@ impl Table {
     /// The answer may be wrong: this scan can miss a row that is being updated, because it passes
     /// the place of the new version before that exists, and the old version after the commit. So
     /// use it only to avoid a wait, or to count it.
-    pub fn is_in_flight<const N: usize>(&self, key: [Key<'_>; N]) -> bool {
+    pub fn is_in_flight<const N: usize>(&self, index: usize, key: [Key<'_>; N]) -> bool {
         let mut snapshot = pg_sys::SnapshotData {
             snapshot_type: pg_sys::SnapshotType::SNAPSHOT_DIRTY,
             ..Default::default()
@@ -218,7 +218,7 @@ impl Table {
         let snapshot: pg_sys::Snapshot = &mut snapshot;
         let mut is_in_flight = false;
         // A key can have a deleted row whose transaction is still open, and a new one after it.
-        self.scan(BY_KEY, key, snapshot, |_| {
+        self.scan(index, key, snapshot, |_| {
             // SAFETY: the scan writes the open transactions of each row into this snapshot.
             is_in_flight = unsafe {
                 (*snapshot).xmin != pg_sys::InvalidTransactionId

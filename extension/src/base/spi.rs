@@ -8,7 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
-use std::ptr::NonNull;
+use std::ptr::{self, NonNull};
 
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::pg_sys::{self, BuiltinOid};
@@ -21,11 +21,25 @@ use super::Script;
 pub struct Statement {
     sql: &'static str,
     parameters: &'static [BuiltinOid],
+    cursor_options: u32,
 }
 
 impl Statement {
     pub const fn new(sql: &'static str, parameters: &'static [BuiltinOid]) -> Self {
-        Self { sql, parameters }
+        Self {
+            sql,
+            parameters,
+            cursor_options: 0,
+        }
+    }
+
+    /// The query of a cursor that is declared `NO SCROLL` and `WITH HOLD`.
+    pub const fn with_hold(sql: &'static str) -> Self {
+        Self {
+            sql,
+            parameters: &[],
+            cursor_options: pg_sys::CURSOR_OPT_NO_SCROLL | pg_sys::CURSOR_OPT_HOLD,
+        }
     }
 }
 
@@ -116,10 +130,20 @@ impl Db {
         }
     }
 
+    /// Opens a cursor for a query without parameters. Unlike DECLARE, this does not plan the query again.
+    pub fn open_cursor(&self, name: &CStr, query: &'static Statement) {
+        self.use_spi();
+        let plan = self.plan(query).as_ptr();
+        // SAFETY: the plan is kept. The cursor belongs to the transaction, and outlives the connection to SPI.
+        unsafe {
+            pg_sys::SPI_cursor_open(name.as_ptr(), plan, ptr::null_mut(), ptr::null(), false)
+        };
+    }
+
     /// Returns the plan of a statement. A generic plan from the start spares the session the
     /// planning of five others.
     fn plan(&self, statement: &'static Statement) -> Plan {
-        let key = (self.schema, std::ptr::from_ref(statement) as usize);
+        let key = (self.schema, ptr::from_ref(statement) as usize);
         if let Some(plan) = PLANS.with_borrow(|plans| plans.get(&key).copied()) {
             return plan;
         }
@@ -142,7 +166,7 @@ impl Db {
                 sql.as_ptr(),
                 types.len() as i32,
                 types.as_mut_ptr(),
-                pg_sys::CURSOR_OPT_GENERIC_PLAN as i32,
+                (pg_sys::CURSOR_OPT_GENERIC_PLAN | statement.cursor_options) as i32,
             );
             pg_sys::SPI_keepplan(plan);
             NonNull::new_unchecked(plan)

@@ -7,7 +7,7 @@ use pgrx::pg_sys::{
     TEXTOID, TIMESTAMPTZOID, UUIDOID,
 };
 
-use super::Script::{self, V3, V4, V5};
+use super::Script::{self, V3, V4, V5, V6};
 
 /// An expected table. It must be a `static`, because its address identifies it.
 pub struct Shape {
@@ -32,6 +32,8 @@ pub const BY_KEY: usize = 0;
 pub const BY_INSTANCE: usize = 1;
 /// The second index of [`INSTANCES`].
 pub const BY_CONTEXT: usize = 1;
+/// The second index of [`MESSAGE_TYPES`].
+pub const BY_SEQUENCE: usize = 1;
 
 pub static SETTINGS: Shape = Shape {
     name: c"inbox_setting",
@@ -62,7 +64,25 @@ pub static MESSAGE_TYPES: Shape = Shape {
         (c"sequence_name", TEXTOID, V3),
         (c"predecessors", TEXTARRAYOID, V3),
     ],
-    indexes: &[&[c"message_type"]],
+    indexes: &[&[c"message_type"], &[c"sequence_name"]],
+    claims: None,
+};
+
+pub static FORMER_TYPES: Shape = Shape {
+    name: c"sequence_former_type",
+    columns: &[
+        (c"sequence_name", TEXTOID, V5),
+        (c"message_type", TEXTOID, V5),
+        (c"for_all_types", BOOLOID, V5),
+    ],
+    indexes: &[&[c"sequence_name", c"message_type"]],
+    claims: None,
+};
+
+pub static PAUSED_CONSUMERS: Shape = Shape {
+    name: c"inbox_paused_consumer",
+    columns: &[(c"consumer", TEXTOID, V6)],
+    indexes: &[&[c"consumer"]],
     claims: None,
 };
 

@@ -1,6 +1,7 @@
 //! Claims, as in `sql/claims`. The other layers only see `store`.
 
 mod filter;
+mod new;
 mod packed;
 mod ring;
 pub mod store;

@@ -141,7 +141,7 @@ impl<'a> Ring<'a> {
     }
 
     /// Whether the current table has the claim.
-    fn is_current(&self, consumer: &str, message_id: &str) -> bool {
+    pub fn is_current(&self, consumer: &str, message_id: &str) -> bool {
         let key = [Key::Text(consumer), Key::Text(message_id)];
         !self.lacks_name[self.current] && self.current_table.contains(BY_KEY, key)
     }
@@ -149,7 +149,7 @@ impl<'a> Ring<'a> {
     /// Whether another open transaction has the claim in the current table.
     pub fn is_in_flight(&self, consumer: &str, message_id: &str) -> bool {
         let key = [Key::Text(consumer), Key::Text(message_id)];
-        self.current_table.is_in_flight(key)
+        self.current_table.is_in_flight(BY_KEY, key)
     }
 
     /// Inserts claims of messages that nobody else has claimed, in the given order. Returns how many: it ends at the first message

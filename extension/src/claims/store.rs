@@ -2,16 +2,15 @@
 
 use std::collections::HashSet;
 
-use pgrx::datum::clock_timestamp;
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID, TIMESTAMPTZOID};
 use pgrx::prelude::*;
 
+pub use super::new::NewClaim;
 use super::ring::Ring;
-use crate::base::insert::Inserter;
 use crate::base::probe::{Key, Row, Table};
 use crate::base::spi::{Db, Statement, value};
 use crate::base::tables::{BY_INSTANCE, BY_KEY, INSTANCE_CLAIMS};
-use crate::base::{Fast, Script, require};
+use crate::base::{Fast, Script};
 use crate::settings::claim_retention;
 use crate::statistics::{Kind, Wait};
 
@@ -29,28 +28,19 @@ pub fn is_reserved(name: &str) -> bool {
     name.starts_with(STREAM_PREFIX)
 }
 
-fn stream_name(message_type: &str) -> String {
+pub(super) fn stream_name(message_type: &str) -> String {
     format!("{STREAM_PREFIX}{message_type}")
-}
-
-/// Whether another open transaction seems to have the claim of a plain consumer.
-pub fn is_plain_in_flight(db: &Db, consumer: &str, id: &str) -> Fast<bool> {
-    Ok(Ring::enter(db)?.is_in_flight(consumer, id))
 }
 
 /// Claims a message for a plain consumer. Returns false for a duplicate.
 pub fn claim_plain(db: &Db, consumer: &str, id: &str) -> Fast<bool> {
-    claim_in_ring(db, consumer, id, (Kind::Consumer, consumer))
-}
-
-fn claim_in_ring(db: &Db, name: &str, id: &str, (kind, waiter): (Kind, &str)) -> Fast<bool> {
     let ring = Ring::enter(db)?;
-    if ring.is_sealed(name, id)? {
+    if ring.is_sealed(consumer, id)? {
         return Ok(false);
     }
-    Ok(ring.insert_new(name, &[id], || true) == 1 || {
-        let _wait = Wait::begin_if(kind, waiter, || ring.is_in_flight(name, id));
-        ring.insert(name, id)
+    Ok(ring.insert_new(consumer, &[id], || true) == 1 || {
+        let _wait = Wait::begin_if(Kind::Consumer, consumer, || ring.is_in_flight(consumer, id));
+        ring.insert(consumer, id)
     })
 }
 
@@ -102,7 +92,7 @@ pub enum Home {
     /// The same, but the ring may have older ones, from an earlier declaration as a stream.
     InstanceAfterRing,
     Ring,
-    /// In the ring, and with their instance, because they must outlive the ring.
+    /// In the ring, and with their instance, because they must outlive the ring. Only 0.5.0 has this.
     Both,
 }
 
@@ -111,7 +101,7 @@ impl Home {
         Ok(match db.script() {
             Script::V3 => Self::Instance,
             _ if has_final_type => Self::InstanceAfterRing,
-            Script::V5 if retention > claim_retention(db)? => Self::Both,
+            Script::V5 | Script::V6 if retention > claim_retention(db)? => Self::Both,
             _ => Self::Ring,
         })
     }
@@ -132,16 +122,10 @@ impl<'a> Sequenced<'a> {
         Table::open(db, &INSTANCE_CLAIMS).map(|table| Self { db, table })
     }
 
-    /// Whether an instance has the claim. Check this before claiming a message of a stream.
+    /// Whether an instance has the claim.
     pub fn is_with_instance(&self, message_type: &str, id: &str) -> bool {
         self.table
             .contains(BY_KEY, [Key::Text(message_type), Key::Text(id)])
-    }
-
-    /// Whether another open transaction seems to have claimed the message for an instance.
-    pub fn is_in_flight(&self, message_type: &str, id: &str) -> bool {
-        self.table
-            .is_in_flight([Key::Text(message_type), Key::Text(id)])
     }
 
     /// Whether a message of this type is processed in the instance.
@@ -151,48 +135,62 @@ impl<'a> Sequenced<'a> {
         self.table.read(BY_INSTANCE, key, processed_at).is_some()
     }
 
-    /// Claims a message whose home is its instance, without marking it as processed. Returns false for a duplicate.
-    pub fn claim(&self, message_type: &str, id: &str, instance: i64) -> bool {
-        let values = [value(message_type), value(id), value(instance), None];
-        self.db.execute(&INSERT, &values).len() == 1
-    }
-
-    /// Claims a message that is processed now. The caller has locked the instance. A duplicate is left to SQL.
-    pub fn claim_processed(
+    /// Claims a message whose home is its instance. Waits while another transaction has it. Returns false for a duplicate.
+    pub fn claim(
         &self,
-        home: Home,
         message_type: &str,
         id: &str,
         instance: i64,
-    ) -> Fast<()> {
-        let name = || stream_name(message_type);
-        require(match home {
-            Home::Instance => true,
-            Home::InstanceAfterRing => !Ring::enter(self.db)?.contains(&name(), id)?,
-            Home::Ring | Home::Both => {
-                claim_in_ring(self.db, &name(), id, (Kind::Sequence, message_type))?
-            }
-        })?;
-        require(home == Home::Ring || self.insert_processed(message_type, id, instance))
+        processed_at: Option<TimestampWithTimeZone>,
+    ) -> bool {
+        let values = [
+            value(message_type),
+            value(id),
+            value(instance),
+            value(processed_at),
+        ];
+        self.db.execute(&INSERT, &values).len() == 1
+    }
+}
+
+/// The table whose unique key decides between the deliveries of a message.
+pub enum Arbiter<'a> {
+    Plain(Ring<'a>),
+    Stream(Ring<'a>),
+    Instance(Sequenced<'a>),
+}
+
+impl<'a> Arbiter<'a> {
+    pub fn of_plain_consumer(db: &'a Db) -> Fast<Self> {
+        Ring::enter(db).map(Self::Plain)
     }
 
-    fn insert_processed(&self, message_type: &str, id: &str, instance: i64) -> bool {
-        let (instance, now) = (value(instance), value(clock_timestamp()));
-        // The foreign key needs no check, because this transaction has locked the instance.
-        Inserter::open(self.db, &INSTANCE_CLAIMS)
-            .is_ok_and(|claims| claims.insert([message_type, id], &[instance, now, now], || true))
-            || self
-                .db
-                .execute(&INSERT, &[value(message_type), value(id), instance, now])
-                .len()
-                == 1
+    pub fn of_sequence(db: &'a Db, is_stream: bool) -> Fast<Self> {
+        if is_stream && db.script() > Script::V3 {
+            Ring::enter(db).map(Self::Stream)
+        } else {
+            Sequenced::open(db).map(Self::Instance)
+        }
     }
 
-    /// Claims a message of a stream that has no instance, if it is still wanted once nobody else can claim it. Otherwise, no trace
-    /// remains that another transaction would wait for.
-    pub fn claim_if(&self, message_type: &str, id: &str, is_wanted: impl Fn() -> bool) -> Fast<()> {
-        let (ring, name) = (Ring::enter(self.db)?, stream_name(message_type));
-        require(!ring.is_sealed(&name, id)? && ring.insert_new(&name, &[id], is_wanted) == 1)
+    /// Whether another open transaction seems to have the claim.
+    pub fn is_in_flight(&self, name: &str, id: &str) -> bool {
+        match self {
+            Self::Plain(ring) => ring.is_in_flight(name, id),
+            Self::Stream(ring) => ring.is_in_flight(&stream_name(name), id),
+            Self::Instance(claims) => claims
+                .table
+                .is_in_flight(BY_KEY, [Key::Text(name), Key::Text(id)]),
+        }
+    }
+
+    /// Whether this table has a committed claim.
+    pub fn contains(&self, name: &str, id: &str) -> bool {
+        match self {
+            Self::Plain(ring) => ring.is_current(name, id),
+            Self::Stream(ring) => ring.is_current(&stream_name(name), id),
+            Self::Instance(claims) => claims.is_with_instance(name, id),
+        }
     }
 }
 

@@ -11,41 +11,34 @@ pub(super) fn receive(
     declared: &Declaration,
     message: &Message<'_>,
 ) -> Fast<i64> {
-    let Message {
-        message_type,
-        id,
-        context,
-        ..
-    } = *message;
     let Declaration {
         sequence,
         predecessors,
+        ..
     } = declared;
+    let claim = inbox.new_claim(Home::Instance, message)?;
     let is_next = |instance| {
         predecessors
             .iter()
             .all(|it| inbox.claims.has_processed(instance, it))
     };
-    let instance = match inbox.instances.find(sequence, context) {
+    let instance = match inbox.instances.find(sequence, message.context) {
         Some((instance, _)) => {
             require(is_next(instance))?;
+            let _wait = inbox.wait_for_context(sequence, message);
             inbox.instances.lock_and_advance(instance, None)?;
             require(is_next(instance))?;
             instance
         }
         None => {
             require(predecessors.is_empty())?;
+            let _wait = inbox.wait_for_context(sequence, message);
             inbox
                 .instances
-                .create(sequence, context, None, Home::Instance)?
+                .create(sequence, message.context, None, Home::Instance)?
         }
     };
-    inbox
-        .claims
-        .claim_processed(Home::Instance, message_type, id, instance)?;
-    inbox
-        .records
-        .resolve_failure(message_type, id, Some(instance));
+    claim.insert(Some(instance), || !inbox.stores(message))?;
     if may_be_complete(&inbox.records, &inbox.claims, sequence, instance) {
         inbox.instances.release_successors(instance);
     }

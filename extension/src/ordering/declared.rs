@@ -9,8 +9,8 @@ use pgrx::prelude::*;
 
 use crate::base::probe::{Key, PageVersion, Row, Table};
 use crate::base::spi::Db;
-use crate::base::tables::{BY_KEY, MESSAGE_TYPES, SEQUENCES};
-use crate::base::{Fast, UseSql};
+use crate::base::tables::{BY_KEY, BY_SEQUENCE, FORMER_TYPES, MESSAGE_TYPES, SEQUENCES};
+use crate::base::{Fast, Script, UseSql, require};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Ordering {
@@ -25,7 +25,7 @@ pub struct Sequence {
     pub ordering: Ordering,
     pub required_types: Vec<String>,
     pub retention: Interval,
-    /// It has options, or was a stream before. Only SQL knows what that means.
+    /// It was a stream before, or has an option that matters for a message in order. Only SQL knows what that means.
     pub has_sql_rules: bool,
     recording_until: Option<TimestampWithTimeZone>,
     /// `None` if the row can still be rolled back.
@@ -52,10 +52,28 @@ impl Sequence {
             },
             required_types: row.get(c"required_types")?,
             retention: row.get(c"retention")?,
-            has_sql_rules: !options.is_empty() || row.get(c"was_stream") == Some(true),
+            has_sql_rules: options.iter().any(|option| option != "startAnywhere")
+                || row.get(c"was_stream") == Some(true),
             recording_until: row.get(c"recording_until"),
             page: row.committed_page(),
         })
+    }
+
+    pub fn is_stream(&self) -> bool {
+        self.ordering != Ordering::Conditions && self.required_types.is_empty()
+    }
+
+    /// Whether it is a stream without types, as `_inbox_is_untyped()` says. Its messages have its name as their type.
+    pub fn is_untyped(&self, db: &Db) -> Fast<bool> {
+        let types = Table::open(db, &MESSAGE_TYPES)?;
+        let other_type = |row: &Row| {
+            row.get::<String>(c"message_type")
+                .filter(|it| *it != self.name)
+        };
+        Ok(self.is_stream()
+            && types
+                .read(BY_SEQUENCE, [Key::Text(&self.name)], other_type)
+                .is_none())
     }
 
     pub fn is_recording(&self) -> bool {
@@ -78,10 +96,40 @@ pub fn may_belong_elsewhere(db: &Db, message_type: &str, sequence: &str) -> Fast
     })
 }
 
+/// Whether a sequence has this name.
+pub fn is_sequence(db: &Db, name: &str) -> Fast<bool> {
+    Ok(Table::open(db, &SEQUENCES)?.contains(BY_KEY, [Key::Text(name)]))
+}
+
+/// Whether an earlier declaration may have claimed a message under another name than today's. `label` is the type that the caller has
+/// passed. A plain consumer has no declaration.
+pub fn has_former_name(
+    db: &Db,
+    consumer: &str,
+    label: Option<&str>,
+    declared: Option<&Declaration>,
+) -> Fast<bool> {
+    let former = Table::open(db, &FORMER_TYPES)?;
+    let key = |message_type| [Key::Text(consumer), Key::Text(message_type)];
+    // Each redeclaration also notes the types that stay.
+    Ok(match declared {
+        None => former.contains(BY_KEY, [Key::Text(consumer)]),
+        Some(declared) if declared.is_untyped => {
+            label.is_some_and(|label| label != consumer && former.contains(BY_KEY, key(label)))
+        }
+        Some(_) => {
+            former.read(BY_KEY, key(consumer), |row| row.get(c"for_all_types")) == Some(true)
+        }
+    })
+}
+
 /// What is declared for a message type.
 pub struct Declaration {
     pub sequence: Sequence,
     pub predecessors: Vec<String>,
+    pub is_untyped: bool,
+    /// False for a stream that does not even list its own name as a type. Another sequence can still declare that type.
+    is_listed: bool,
 }
 
 /// Each redeclaration changes the row in `sequence_type`, and with it the version of its page.
@@ -93,25 +141,69 @@ thread_local! {
 }
 
 impl Declaration {
-    /// The caller has locked the declarations. Otherwise, the row could change before the version of its page is read.
+    /// The caller has locked the declarations, and runs at READ COMMITTED. Otherwise, the row could be older than the version of its page.
     pub fn of(db: &Db, message_type: &str) -> Fast<Rc<Self>> {
-        let sequences = Table::open_briefly(db, &SEQUENCES)?;
-        let key = (db.schema(), message_type.to_owned());
-        if let Some((declaration, version)) = KNOWN.with_borrow(|known| known.get(&key).cloned())
-            && sequences.is_unchanged(version)
-        {
+        if let Some(declaration) = Self::known(db, message_type)? {
             return Ok(declaration);
         }
-        let (sequence, predecessors) = read_type(db, message_type)?.ok_or(UseSql)?;
-        let sequence = Sequence::read(db, &sequence)?;
-        let version = sequence.page.and_then(|page| sequences.version(page));
-        let declaration = Rc::new(Self {
-            sequence,
-            predecessors,
-        });
-        if let Some(version) = version {
+        let sequences = Table::open_briefly(db, &SEQUENCES)?;
+        let declaration = Rc::new(Self::read(db, message_type)?);
+        if let Some(version) = declaration
+            .sequence
+            .page
+            .and_then(|page| sequences.version(page))
+        {
+            let key = (db.schema(), message_type.to_owned());
             KNOWN.with_borrow_mut(|known| known.insert(key, (declaration.clone(), version)));
         }
         Ok(declaration)
+    }
+
+    /// Does the same for a message of the protocol. Returns its type, too: a `label` only counts in a sequence with types.
+    pub fn of_consumer<'a>(
+        db: &Db,
+        consumer: &'a str,
+        label: Option<&'a str>,
+    ) -> Fast<(Rc<Self>, &'a str)> {
+        // The cache has at most one of the two names for this consumer. Looking into it first spares a search for the other one.
+        let is_own = |declared: &Rc<Self>| declared.sequence.name == consumer;
+        if let Some(declared) = Self::known(db, consumer)?.filter(|it| is_own(it) && it.is_untyped)
+        {
+            return Ok((declared, consumer));
+        }
+        let message_type = label.unwrap_or(consumer);
+        if let Some(declared) = Self::of(db, message_type).ok().filter(is_own) {
+            return Ok((declared, message_type));
+        }
+        let declared = Self::of(db, consumer)?;
+        require(is_own(&declared) && declared.is_untyped)?;
+        Ok((declared, consumer))
+    }
+
+    fn known(db: &Db, message_type: &str) -> Fast<Option<Rc<Self>>> {
+        let key = (db.schema(), message_type.to_owned());
+        let Some((declaration, version)) = KNOWN.with_borrow(|known| known.get(&key).cloned())
+        else {
+            return Ok(None);
+        };
+        let is_valid = Table::open_briefly(db, &SEQUENCES)?.is_unchanged(version)
+            && (declaration.is_listed || read_type(db, message_type)?.is_none());
+        Ok(is_valid.then_some(declaration))
+    }
+
+    /// Reads the tables, at any isolation level.
+    pub fn read(db: &Db, message_type: &str) -> Fast<Self> {
+        let listed = read_type(db, message_type)?;
+        let is_listed = listed.is_some();
+        let (name, predecessors) = listed.unwrap_or_else(|| (message_type.to_owned(), Vec::new()));
+        let sequence = Sequence::read(db, &name)?;
+        let is_untyped = sequence.is_untyped(db)?;
+        require(is_listed || is_untyped && db.script() >= Script::V5)?;
+        Ok(Self {
+            sequence,
+            predecessors,
+            is_untyped,
+            is_listed,
+        })
     }
 }

@@ -54,6 +54,8 @@ pub struct Instances<'a> {
 impl<'a> Instances<'a> {
     /// Opens the table with the lock that keeps all declarations as they are until the transaction ends.
     pub fn lock_declarations(db: &'a Db) -> Fast<Self> {
+        // SAFETY: reads the state of this backend. A standby would refuse the lock with a misleading error.
+        require(!unsafe { pg_sys::XactReadOnly })?;
         Table::lock(db, &INSTANCES, pg_sys::RowExclusiveLock).map(|table| Self { db, table })
     }
 
@@ -65,10 +67,17 @@ impl<'a> Instances<'a> {
         })
     }
 
-    pub fn is_open(&self, sequence: &Sequence, context: &str) -> bool {
+    /// Returns the instance of a context, and whether it is open.
+    pub fn state(&self, sequence: &Sequence, context: &str) -> Option<(i64, bool)> {
         let key = [Key::Text(&sequence.name), Key::Text(context)];
-        let is_open = |row: &Row| Some(row.get::<String>(c"state")? == "OPEN");
-        self.table.read(BY_CONTEXT, key, is_open) == Some(true)
+        let read = |row: &Row| Some((row.get(c"id")?, row.get::<&str>(c"state")? == "OPEN"));
+        self.table.read(BY_CONTEXT, key, read)
+    }
+
+    /// Whether another open transaction seems to have locked or created the instance of a context.
+    pub fn is_in_flight(&self, sequence: &Sequence, context: &str) -> bool {
+        let key = [Key::Text(&sequence.name), Key::Text(context)];
+        self.table.is_in_flight(BY_CONTEXT, key)
     }
 
     /// Creates an instance, unless another transaction was faster. That of a stream never expires.

@@ -7,13 +7,14 @@ pub mod declared;
 pub mod instances;
 mod position;
 pub mod records;
+pub mod waits;
 
-use self::declared::{Declaration, Ordering};
+use self::declared::{Declaration, Ordering, Sequence};
 use self::instances::Instances;
 use self::records::Records;
 use crate::base::spi::Db;
 use crate::base::{Fast, require};
-use crate::claims::store::Sequenced;
+use crate::claims::store::{Home, NewClaim, Sequenced};
 use crate::statistics::{Kind, Wait};
 
 /// A message with a valid key and context.
@@ -22,46 +23,63 @@ pub struct Message<'a> {
     pub id: &'a str,
     pub context: &'a str,
     pub position: Option<i64>,
-}
-
-/// A message is claimed, and its handler must run.
-pub struct Admitted {
-    /// With arrival ordering, it needs none.
-    pub instance: Option<i64>,
-    /// Whether the instance has a READY message.
-    pub released: bool,
+    /// It may also be known as a message without a context, under the same name.
+    pub may_be_plain: bool,
 }
 
 /// The tables are opened before anything is written, because SQL cannot take over after the claim.
-struct Inbox<'a> {
+pub struct Inbox<'a> {
     db: &'a Db,
     instances: Instances<'a>,
     claims: Sequenced<'a>,
-    records: Records<'a>,
+    pub records: Records<'a>,
 }
 
-pub fn receive(db: &Db, message: &Message<'_>) -> Fast<Admitted> {
-    let Message {
-        message_type, id, ..
-    } = *message;
-    let inbox = Inbox {
-        db,
-        instances: Instances::lock_declarations(db)?,
-        claims: Sequenced::open(db)?,
-        records: Records::open(db)?,
-    };
-    require(!inbox.claims.is_with_instance(message_type, id))?;
-    require(!inbox.records.contains(message_type, id))?;
-    let declared = Declaration::of(db, message_type)?;
-    require(!declared.sequence.has_sql_rules && !declared.sequence.is_recording())?;
-    let _wait = Wait::begin_if(Kind::Sequence, message_type, || {
-        inbox.claims.is_in_flight(message_type, id)
-    });
-    let instance = match declared.sequence.ordering {
-        Ordering::Arrival => arrival::receive(&inbox, &declared, message).map(|()| None)?,
-        Ordering::Conditions => Some(conditions::receive(&inbox, &declared, message)?),
-        Ordering::Position => Some(position::receive(&inbox, &declared, message)?),
-    };
-    let released = instance.is_some_and(|it| inbox.records.has_any(it, Some("READY")));
-    Ok(Admitted { instance, released })
+impl<'a> Inbox<'a> {
+    /// Keeps all declarations as they are until the transaction ends.
+    pub fn open(db: &'a Db) -> Fast<Self> {
+        Ok(Self {
+            db,
+            instances: Instances::lock_declarations(db)?,
+            claims: Sequenced::open(db)?,
+            records: Records::open(db)?,
+        })
+    }
+
+    /// Claims a new message that may run now. Returns its instance, which is locked. With arrival ordering, it needs none.
+    pub fn receive(&self, declared: &Declaration, message: &Message<'_>) -> Fast<Option<i64>> {
+        require(!declared.sequence.has_sql_rules && !declared.sequence.is_recording())?;
+        require(!self.stores(message))?;
+        require(
+            !self
+                .claims
+                .is_with_instance(message.message_type, message.id),
+        )?;
+        match declared.sequence.ordering {
+            Ordering::Arrival => arrival::receive(self, declared, message).map(|()| None),
+            Ordering::Conditions => conditions::receive(self, declared, message).map(Some),
+            Ordering::Position => position::receive(self, declared, message).map(Some),
+        }
+    }
+
+    /// Ask again once nobody else can claim the message: until then, another transaction can store its failure.
+    fn stores(&self, message: &Message<'_>) -> bool {
+        self.records.contains(message.message_type, message.id)
+    }
+
+    fn new_claim<'m>(&'m self, home: Home, message: &Message<'m>) -> Fast<NewClaim<'m>> {
+        NewClaim::sequenced(
+            self.db,
+            home,
+            message.message_type,
+            message.id,
+            message.may_be_plain,
+        )
+    }
+
+    fn wait_for_context(&self, sequence: &Sequence, message: &Message<'_>) -> Option<Wait> {
+        Wait::begin_if(Kind::Sequence, message.message_type, || {
+            self.instances.is_in_flight(sequence, message.context)
+        })
+    }
 }

@@ -14,38 +14,36 @@ pub(super) fn receive(
 ) -> Fast<i64> {
     let Message {
         message_type,
-        id,
         context,
         position,
+        ..
     } = *message;
     let sequence = &declared.sequence;
     let final_types = &sequence.required_types;
     let home = Home::of_position_sequence(inbox.db, !final_types.is_empty(), sequence.retention)?;
+    let claim = inbox.new_claim(home, message)?;
+    // A duplicate must neither create nor lock an instance.
+    require(!claim.is_in_current_table())?;
     // A stored message may have the position.
     let is_free = |instance| !inbox.records.has_any(instance, None);
     let instance = match inbox.instances.find(sequence, context) {
         Some((instance, next)) => {
             require(position == next && next.is_some_and(|it| it < i64::MAX) && is_free(instance))?;
+            let _wait = inbox.wait_for_context(sequence, message);
             inbox.instances.lock_and_advance(instance, next)?;
             instance
         }
         None => {
             require(position == Some(FIRST))?;
+            let _wait = inbox.wait_for_context(sequence, message);
             inbox
                 .instances
                 .create(sequence, context, Some(FIRST + 1), home)?
         }
     };
     require(is_free(instance))
-        .and_then(|()| {
-            inbox
-                .claims
-                .claim_processed(home, message_type, id, instance)
-        })
+        .and_then(|()| claim.insert(Some(instance), || !inbox.stores(message)))
         .inspect_err(|_| inbox.instances.step_back(instance))?;
-    inbox
-        .records
-        .resolve_failure(message_type, id, Some(instance));
     if final_types.iter().any(|name| name == message_type) {
         inbox.instances.release_successors(instance);
     }

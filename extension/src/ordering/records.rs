@@ -28,6 +28,12 @@ impl<'a> Records<'a> {
             .contains(BY_KEY, [Key::Text(name), Key::Text(id)])
     }
 
+    /// Whether another open transaction seems to be storing or handling the message.
+    pub fn is_in_flight(&self, name: &str, id: &str) -> bool {
+        self.table
+            .is_in_flight(BY_KEY, [Key::Text(name), Key::Text(id)])
+    }
+
     /// Whether an instance stores a message in this state, or in any.
     pub fn has_any(&self, instance: i64, state: Option<&str>) -> bool {
         let instance = Key::Bigint(instance);

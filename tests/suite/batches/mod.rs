@@ -24,7 +24,14 @@ const LARGE: usize = 12;
 
 #[test]
 fn batches_of_the_extension_equal_single_calls() {
-    compare("CREATE EXTENSION sequential_inbox");
+    let mut inbox = compare("CREATE EXTENSION sequential_inbox");
+    // The single calls must have run the compiled take, too.
+    inbox.rows("SELECT pg_stat_force_next_flush()").unwrap();
+    let compiled = inbox.rows(
+        "SELECT sum(CASE funcname WHEN 'inbox_take' THEN calls ELSE -calls END) > 100
+         FROM pg_stat_user_functions WHERE funcname IN ('inbox_take', '_inbox_take_message')",
+    );
+    assert_eq!(compiled.unwrap(), ["t"]);
 }
 
 #[test]
@@ -36,7 +43,7 @@ fn seeds() -> usize {
     env::var("BATCH_SEEDS").map_or(120, |it| it.parse().unwrap())
 }
 
-fn compare(install: &str) {
+fn compare(install: &str) -> Inbox {
     let database = Database::bare();
     database.execute(install);
     database.execute(include_str!("setup.sql"));
@@ -59,6 +66,7 @@ fn compare(install: &str) {
             inbox.set_based
         );
     }
+    inbox
 }
 
 /// The function, the consumer and the kind of batch for which there is set-based code.

@@ -1,0 +1,175 @@
+//! `inbox_take`, for a new message that may run now. `sql/protocol/delivery.sql` has the rules, and `_inbox_take_message()` gets every other call.
+
+use pgrx::fcinfo::{pg_getarg, pg_getarg_datum};
+use pgrx::prelude::*;
+
+use super::forward::{CONVENTION, call_sql};
+use super::guard::guard_commit;
+use super::{simple_key, valid_key, waits};
+use crate::base::probe::{Key, Table};
+use crate::base::spi::Db;
+use crate::base::tables::{BY_KEY, PAUSED_CONSUMERS};
+use crate::base::{Fast, Script, require};
+use crate::claims::store::NewClaim;
+use crate::ordering::declared::{Declaration, has_former_name, is_sequence};
+use crate::ordering::instances::Instances;
+use crate::ordering::records::Records;
+use crate::ordering::{Inbox, Message};
+use crate::statistics::{self, Counter, Kind};
+
+/// How the id begins under which SQL stores an invalid message.
+const SUBSTITUTE_ID: &str = "invalid:";
+
+/// The arguments of `inbox_take` that matter for a message that is not stored.
+struct Delivery<'a> {
+    consumer: Option<&'a str>,
+    id: Option<&'a str>,
+    context: Option<&'a str>,
+    label: Option<&'a str>,
+    position: Option<i64>,
+    /// The arguments `payload` and `payload_text`.
+    payloads: [Payload; 2],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Payload {
+    Omitted,
+    Null,
+    Given,
+}
+
+impl Payload {
+    /// Only reads a value that has the length of the default, `omitted`. A large one would have to be decompressed.
+    ///
+    /// # Safety
+    /// The call has this argument, and it is a text or a bytea.
+    unsafe fn of(call: pg_sys::FunctionCallInfo, argument: usize, omitted: &[u8]) -> Self {
+        // SAFETY: see above. Both types have the same layout.
+        unsafe {
+            let Some(value) = pg_getarg_datum(call, argument) else {
+                return Self::Null;
+            };
+            let is_omitted = pg_sys::toast_raw_datum_size(value)
+                == pg_sys::VARHDRSZ + omitted.len()
+                && pg_getarg::<&[u8]>(call, argument) == Some(omitted);
+            if is_omitted {
+                Self::Omitted
+            } else {
+                Self::Given
+            }
+        }
+    }
+}
+
+/// `inbox_take(consumer, id, context, payload, type, position, message_key, headers, payload_text)`
+#[unsafe(no_mangle)]
+#[pg_guard]
+extern "C-unwind" fn inbox_take_6_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
+    // SAFETY: Postgres passes a valid call of this function.
+    unsafe {
+        let omitted = no_payload();
+        let delivery = Delivery {
+            consumer: pg_getarg(call, 0),
+            id: pg_getarg(call, 1),
+            context: pg_getarg(call, 2),
+            label: pg_getarg(call, 4),
+            position: pg_getarg(call, 5),
+            payloads: [
+                Payload::of(call, 3, &omitted),
+                Payload::of(call, 8, &hex(&omitted)),
+            ],
+        };
+        let is_taken = delivery.try_take(&Db::of(Script::V6, call));
+        if is_taken {
+            true.into()
+        } else {
+            call_sql(c"_inbox_take_message", call)
+        }
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn pg_finfo_inbox_take_6_wrapper() -> &'static pg_sys::Pg_finfo_record {
+    &CONVENTION
+}
+
+impl Delivery<'_> {
+    /// Returns false if SQL must decide.
+    fn try_take(&self, db: &Db) -> bool {
+        let is_taken = self.claim(db).is_ok();
+        if is_taken {
+            guard_commit(db);
+        } else {
+            waits::begin_for_take(db, [self.consumer, self.id, self.context], self.label);
+        }
+        is_taken
+    }
+
+    fn claim(&self, db: &Db) -> Fast<()> {
+        let (consumer, id) = simple_key(self.consumer, self.id)?;
+        require(self.has_one_payload() && !id.starts_with(SUBSTITUTE_ID))?;
+        match self.context {
+            None => self.claim_plain(db, consumer, id),
+            context => self.claim_in_order(db, valid_key(self.consumer, context)?, id),
+        }
+    }
+
+    fn claim_plain(&self, db: &Db, consumer: &str, id: &str) -> Fast<()> {
+        Instances::lock_declarations(db)?;
+        let records = Records::open(db)?;
+        let is_unknown = || !records.contains(consumer, id);
+        require(is_unknown() && !is_sequence(db, consumer)? && !is_paused(db, consumer)?)?;
+        require(!has_former_name(db, consumer, self.label, None)?)?;
+        NewClaim::plain(db, consumer, id)?.insert(None, is_unknown)?;
+        statistics::count(Kind::Consumer, consumer, Counter::Claimed, 1);
+        Ok(())
+    }
+
+    fn claim_in_order(&self, db: &Db, (consumer, context): (&str, &str), id: &str) -> Fast<()> {
+        let inbox = Inbox::open(db)?;
+        let (declared, message_type) = Declaration::of_consumer(db, consumer, self.label)?;
+        require(
+            !is_paused(db, consumer)?
+                && !has_former_name(db, consumer, self.label, Some(&declared))?,
+        )?;
+        let message = Message {
+            message_type,
+            id,
+            context,
+            position: self.position,
+            may_be_plain: declared.is_untyped,
+        };
+        inbox.receive(&declared, &message)?;
+        statistics::count(Kind::Sequence, message_type, Counter::ReceivedProcess, 1);
+        Ok(())
+    }
+
+    /// Whether the caller has passed one payload, which may be NULL. SQL compares two.
+    fn has_one_payload(&self) -> bool {
+        self.payloads != [Payload::Omitted; 2] && self.payloads != [Payload::Given; 2]
+    }
+}
+
+fn is_paused(db: &Db, consumer: &str) -> Fast<bool> {
+    Ok(Table::open(db, &PAUSED_CONSUMERS)?.contains(BY_KEY, [Key::Text(consumer)]))
+}
+
+/// Returns what `_inbox_no_payload()` returns. `_inbox_no_payload_text()` is the same in hexadecimal digits.
+fn no_payload() -> Vec<u8> {
+    // SAFETY: reads the state of this backend.
+    let (now, process) = unsafe {
+        (
+            pg_sys::GetCurrentTransactionStartTimestamp(),
+            pg_sys::MyProcPid,
+        )
+    };
+    [&b"omitted"[..], &now.to_be_bytes(), &process.to_be_bytes()].concat()
+}
+
+fn hex(bytes: &[u8]) -> Vec<u8> {
+    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+    bytes
+        .iter()
+        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
+        .collect()
+}

@@ -1,0 +1,90 @@
+//! The claim of a new message. It never waits for another delivery: that, and every duplicate, is left to SQL.
+
+use pgrx::datum::clock_timestamp;
+
+use super::ring::Ring;
+use super::store::{Home, Sequenced, stream_name};
+use crate::base::insert::Inserter;
+use crate::base::spi::{Db, value};
+use crate::base::tables::INSTANCE_CLAIMS;
+use crate::base::{Fast, UseSql, require};
+
+/// A message that has no sealed or packed claim. This transaction holds the gate of the ring, so none can appear.
+pub struct NewClaim<'a> {
+    db: &'a Db,
+    home: Home,
+    /// The plain consumer, or the message type.
+    name: &'a str,
+    id: &'a str,
+    /// The ring and the name in it, unless it cannot have the claim.
+    ring: Option<(Ring<'a>, String)>,
+    /// A claim of the plain consumer `name` counts, too.
+    may_be_plain: bool,
+}
+
+impl<'a> NewClaim<'a> {
+    pub fn plain(db: &'a Db, consumer: &'a str, id: &'a str) -> Fast<Self> {
+        let ring = Ring::enter(db)?;
+        require(!ring.is_sealed(consumer, id)?)?;
+        Ok(Self {
+            db,
+            home: Home::Ring,
+            name: consumer,
+            id,
+            ring: Some((ring, consumer.to_owned())),
+            may_be_plain: false,
+        })
+    }
+
+    pub fn sequenced(
+        db: &'a Db,
+        home: Home,
+        name: &'a str,
+        id: &'a str,
+        may_be_plain: bool,
+    ) -> Fast<Self> {
+        let ring = match home {
+            Home::Instance => None,
+            _ => Some((Ring::enter(db)?, stream_name(name))),
+        };
+        if let Some((ring, stream)) = &ring {
+            require(!(ring.is_sealed(stream, id)? || may_be_plain && ring.is_sealed(name, id)?))?;
+        }
+        Ok(Self {
+            db,
+            home,
+            name,
+            id,
+            ring,
+            may_be_plain,
+        })
+    }
+
+    /// Whether the current table of the ring has a committed claim. [`Self::insert`] only notices that if the ring is the home.
+    pub fn is_in_current_table(&self) -> bool {
+        let ring = self.ring.as_ref();
+        ring.is_some_and(|(ring, name)| ring.is_current(name, self.id))
+    }
+
+    /// Claims the message as processed, if it is still wanted once nobody else can claim it. Otherwise, no trace remains that another
+    /// transaction would wait for. The caller has locked the instance, so its foreign key needs no check.
+    pub fn insert(&self, instance: Option<i64>, is_wanted: impl Fn() -> bool) -> Fast<()> {
+        let Self { db, name, id, .. } = *self;
+        let Some((ring, ring_name)) = self.ring.as_ref().filter(|_| self.home.is_of_stream())
+        else {
+            let (instance, now) = (instance.ok_or(UseSql)?, value(clock_timestamp()));
+            let claims = Inserter::open(db, &INSTANCE_CLAIMS)?;
+            return require(claims.insert([name, id], &[value(instance), now, now], is_wanted));
+        };
+        // A delivery without a context takes both names. So it either has committed by now, or it will wait for this claim.
+        let is_plain = || self.may_be_plain && ring.is_current(name, id);
+        let second = match instance.filter(|_| self.home == Home::Both) {
+            Some(instance) => Some((Sequenced::open(db)?, instance)),
+            None => None,
+        };
+        require(ring.insert_new(ring_name, &[id], || !is_plain() && is_wanted()) == 1)?;
+        require(second.is_none_or(|(claims, instance)| {
+            claims.claim(name, id, instance, Some(clock_timestamp()))
+        }))
+    }
+}

@@ -1,0 +1,375 @@
+//! The compiled `inbox_take`: when it is used, and that it has the results of `_inbox_take_message()`.
+
+use std::thread;
+
+use inbox_test_support::{
+    Database,
+    inbox::{Session, blocked, sqlstate},
+    retention::{pack, rotate},
+};
+
+const SET_UP: &str = r#"
+CREATE TABLE ledger ();
+SELECT inbox_declare_sequence('line', ordering => 'arrival');
+SELECT inbox_declare_sequence('numbers', ordering => 'position');
+SELECT inbox_declare_sequence('typed line', messages => '[{"type": "a"}, {"type": "b"}]', ordering => 'arrival');
+SELECT inbox_declare_sequence('typed numbers', '90 days', '[{"type": "n"}]', 'position');
+SELECT inbox_declare_sequence('ending', messages => '[{"type": "e"}, {"type": "end", "final": true}]', ordering => 'position');
+SELECT inbox_declare_sequence('order', messages => '[{"type": "placed"}, {"type": "paid", "releaseCondition": {"predecessor": "placed"}}]');
+CREATE FUNCTION take(consumer text, id text, context text, type text = NULL, place bigint = 1) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    is_taken boolean := inbox_take(consumer, id, context, 'p', type, place);
+BEGIN
+    PERFORM inbox_done();
+    RETURN is_taken;
+END $$"#;
+
+/// Everything that a take can change, without times and row ids.
+const STATE: &str = "SELECT coalesce(string_agg(line, E'\\n' ORDER BY line), '') FROM (
+    SELECT (consumer, message_id, processed_at IS NULL, attempts)::text FROM _inbox_plain_claim
+    UNION ALL SELECT (message_type, idempotence_id, processed_at IS NULL, attempts)::text FROM sequential_inbox_idempotence
+    UNION ALL SELECT (name, context_id, state, next_position, isfinite(retain_until))::text FROM sequence_instance
+    UNION ALL SELECT (message_type, idempotence_id, state, position, attempts, payload)::text FROM sequenced_message
+    UNION ALL SELECT name FROM pg_cursors WHERE is_holdable) AS s (line)";
+
+const CALLS_OF_SQL: &str = "SELECT coalesce(sum(calls), 0)::bigint FROM pg_stat_xact_user_functions WHERE funcname = '_inbox_take_message'";
+
+fn with_extension(set_up: &str) -> (Database, Session) {
+    let database = Database::bare();
+    let mut session = Session::new(&database);
+    session.run("CREATE EXTENSION sequential_inbox; SET track_functions = 'pl'");
+    session.run(set_up);
+    (database, session)
+}
+
+/// Runs `SELECT call` after `before`, and rolls both back. Returns the result with the state or the SQLSTATE, and whether SQL was called.
+fn observe(session: &mut Session, before: &str, call: &str) -> (String, bool) {
+    session.run(&format!("BEGIN; {before}"));
+    let calls: i64 = session.value(CALLS_OF_SQL, &[]);
+    let observed = match session.query(&format!("SELECT {call}"), &[]) {
+        Ok(rows) => (
+            format!(
+                "{}\n{}",
+                rows[0].get::<_, bool>(0),
+                session.value::<String>(STATE, &[])
+            ),
+            session.value::<i64>(CALLS_OF_SQL, &[]) > calls,
+        ),
+        error => (sqlstate(error), true),
+    };
+    session.rollback();
+    observed
+}
+
+/// `message` has the consumer, the id, the context, the type and the position.
+#[track_caller]
+fn compare(session: &mut Session, before: &str, message: [&str; 5]) -> (String, bool) {
+    let quoted = |text: &str| {
+        if text.is_empty() {
+            "NULL::text".to_owned()
+        } else {
+            format!("'{text}'")
+        }
+    };
+    let [consumer, id, context, label] = [0, 1, 2, 3].map(|place| quoted(message[place]));
+    let position = if message[4].is_empty() {
+        "NULL"
+    } else {
+        message[4]
+    };
+    let arguments =
+        format!("{consumer}, {id}, {context}, 'p', {label}, {position}, NULL, NULL, NULL");
+    let (compiled, is_sql) = observe(session, before, &format!("inbox_take({arguments})"));
+    let (expected, _) = observe(
+        session,
+        before,
+        &format!("_inbox_take_message({arguments})"),
+    );
+    assert_eq!(compiled, expected, "{before}: {message:?}");
+    (compiled.lines().next().unwrap().to_owned(), is_sql)
+}
+
+#[test]
+fn a_new_message_in_order_needs_no_sql() {
+    let (_database, mut session) = with_extension(SET_UP);
+    for (before, message) in [
+        ("", ["plain", "m", "", "", ""]),
+        ("", ["plain", "m", "", "any label", "-5"]),
+        (
+            "SELECT inbox_put('plain', 'other', NULL, 'p')",
+            ["plain", "m", "", "", ""],
+        ),
+        ("", ["line", "m", "c", "", ""]),
+        ("", ["line", "m", "c", "placed", "0"]),
+        (
+            "SELECT inbox_put('line', 'x', 'c', 'p'), take('line', 'x', 'c')",
+            ["line", "m", "c", "", ""],
+        ),
+        (
+            "SELECT inbox_declare_sequence('line', '1 day', ordering => 'arrival')",
+            ["line", "m", "c", "", ""],
+        ),
+        ("", ["typed line", "m", "c", "a", ""]),
+        (
+            "SELECT take('typed line', 'm', 'c', 'b')",
+            ["typed line", "m", "c", "a", ""],
+        ),
+        ("", ["numbers", "m", "c", "", "1"]),
+        (
+            "SELECT take('numbers', 'x', 'c')",
+            ["numbers", "m", "c", "any label", "2"],
+        ),
+        ("", ["typed numbers", "m", "c", "n", "1"]),
+        ("", ["ending", "m", "c", "e", "1"]),
+        (
+            "SELECT take('ending', 'x', 'c', 'e')",
+            ["ending", "m", "c", "end", "2"],
+        ),
+        ("", ["order", "m", "c", "placed", ""]),
+        (
+            "SELECT take('order', 'x', 'c', 'placed')",
+            ["order", "m", "c", "paid", ""],
+        ),
+        (
+            "SELECT take('order', 'x', 'c', 'paid')",
+            ["order", "m", "c", "placed", ""],
+        ),
+    ] {
+        let observed = compare(&mut session, before, message);
+        assert_eq!(
+            observed,
+            ("true".to_owned(), false),
+            "{before}: {message:?}"
+        );
+    }
+    for payload in [
+        "'p'",
+        "NULL",
+        "payload_text => 'p'",
+        "payload_text => NULL",
+        "NULL, payload_text => 'p'",
+    ] {
+        let (_, is_sql) = observe(
+            &mut session,
+            "",
+            &format!("inbox_take('plain', 'm', NULL, {payload})"),
+        );
+        assert!(!is_sql, "{payload}");
+    }
+    let uuids = "inbox_take('line', gen_random_uuid(), gen_random_uuid(), 'p')";
+    assert!(!observe(&mut session, "", uuids).1);
+}
+
+#[test]
+fn everything_else_is_left_to_sql() {
+    let (_database, mut session) = with_extension(SET_UP);
+    let line = ["line", "m", "c", "", ""];
+    let numbers = ["numbers", "m", "c", "", "1"];
+    let plain = ["plain", "m", "", "", ""];
+    let typed = ["typed line", "m", "c", "a", ""];
+    let substitute = format!("invalid:{}", "0".repeat(64));
+    let pause = "INSERT INTO inbox_paused_consumer VALUES ('plain'), ('line'), ('typed line')";
+    let incoming = "SELECT inbox_put('line', 'x', 'c', 'p'); UPDATE sequenced_message SET state = 'INCOMING', position = NULL;
+        UPDATE sequence_instance SET state = 'CLOSED', closed_at = now()";
+    let was_untyped = r#"SELECT take('line', 'm', 'c'), inbox_declare_sequence('line', messages => '[{"type": "l"}]', ordering => 'arrival')"#;
+    let was_typed = "SELECT take('typed line', 'm', 'c', 'a'), inbox_declare_sequence('typed line', ordering => 'arrival')";
+    let stolen = r#"SELECT inbox_declare_sequence('thief', messages => '[{"type": "numbers"}]')"#;
+    for (before, message) in [
+        ("SELECT take('plain', 'm', NULL)", plain),
+        ("SELECT inbox_put('plain', 'm', NULL, 'p')", plain),
+        ("SELECT inbox_fail('plain', 'm', payload => 'p')", plain),
+        ("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", plain),
+        ("SET TRANSACTION READ ONLY", plain),
+        (pause, plain),
+        (pause, line),
+        (pause, typed),
+        ("", ["plain", &substitute, "", "", ""]),
+        ("", ["plain", "", "", "", ""]),
+        ("", ["plain", "m", "c", "", ""]),
+        ("", ["line", "m", "", "", ""]),
+        ("SELECT take('line', 'm', 'other')", line),
+        ("SELECT take('line', 'm', NULL)", line),
+        ("SELECT inbox_claim('line', 'm')", line),
+        ("SELECT inbox_fail('line', 'm', payload => 'p')", line),
+        ("SELECT inbox_record_failure('line', 'x', 'c', 'p')", line),
+        (incoming, line),
+        (was_untyped, ["line", "m", "c", "l", ""]),
+        (was_typed, typed),
+        (
+            "SELECT take('line', 'm', 'c'), inbox_drop_sequence('line')",
+            ["line", "m", "", "", ""],
+        ),
+        ("", ["typed line", "m", "c", "", ""]),
+        ("", ["typed line", "m", "c", "placed", ""]),
+        ("", ["typed line", "m", "c", "line", ""]),
+        ("", ["placed", "m", "c", "", ""]),
+        ("SELECT take('numbers', 'm', NULL)", numbers),
+        ("SELECT take('numbers', 'm', 'other')", numbers),
+        (
+            "SELECT take('numbers', 'm', 'c')",
+            ["numbers", "m", "c", "", "2"],
+        ),
+        ("SELECT take('numbers', 'x', 'c')", numbers),
+        ("SELECT take('numbers', 'x', 'c', NULL, 2)", numbers),
+        ("", ["numbers", "m", "c", "", "2"]),
+        ("", ["numbers", "m", "c", "", ""]),
+        (stolen, numbers),
+        ("", ["order", "m", "c", "paid", ""]),
+        (
+            "SELECT take('order', 'm', 'other', 'placed')",
+            ["order", "m", "c", "placed", ""],
+        ),
+    ] {
+        // The session knows the declaration from before the change.
+        observe(
+            &mut session,
+            "",
+            "take('numbers', 'm', 'c') AND take('line', 'm', 'c')",
+        );
+        assert!(
+            compare(&mut session, before, message).1,
+            "{before}: {message:?}"
+        );
+    }
+    for payload in ["", ", 'p', payload_text => 'q'"] {
+        let call = format!("inbox_take('plain', 'm', NULL{payload})");
+        assert_eq!(observe(&mut session, "", &call).0, "22023", "{call}");
+    }
+}
+
+#[test]
+fn sealed_and_packed_claims_count_under_both_names() {
+    let (_database, mut session) = with_extension(SET_UP);
+    session.run("SELECT take(c, 'plain', NULL), take(c, 'ordered', 'c') FROM unnest('{line,numbers}'::text[]) AS c");
+    session.run("SELECT take('plain', 'plain', NULL)");
+    for age in [rotate, pack] {
+        age(&mut session);
+        for message in [
+            ["plain", "plain", "", "", ""],
+            ["line", "plain", "c", "", ""],
+            ["line", "ordered", "c", "", ""],
+            ["numbers", "plain", "c", "", "2"],
+            ["numbers", "ordered", "c", "", "2"],
+        ] {
+            assert_eq!(compare(&mut session, "", message).0, "false", "{message:?}");
+        }
+        assert!(!compare(&mut session, "", ["line", "new", "c", "", ""]).1);
+    }
+}
+
+/// The compiled take has looked for all this before it waits for the instance.
+#[test]
+fn what_commits_while_it_waits_for_the_context_decides() {
+    let (database, mut other) = with_extension(SET_UP);
+    let mut taker = Session::new(&database);
+    other.run("SELECT take('numbers', 'first', 'c'), take('order', 'first', 'c', 'placed')");
+    for (meanwhile, consumer, label) in [
+        (
+            "inbox_record_failure('numbers', 'm1', 'c', 'p', \"position\" => 2)",
+            "numbers",
+            "m1",
+        ),
+        (
+            "inbox_record_failure('order', 'placed', 'c', 'p', type => 'placed')",
+            "order",
+            "placed",
+        ),
+        ("take('numbers', 'm2', NULL)", "numbers", "m2"),
+        (
+            "inbox_record_failure('numbers', 'm3', NULL, 'p')",
+            "numbers",
+            "m3",
+        ),
+    ] {
+        other.run("BEGIN; UPDATE sequence_instance SET state = state");
+        let take = format!("SELECT take('{consumer}', '{label}', 'c', '{label}', 2)");
+        thread::scope(|scope| {
+            let waiting = blocked(scope, &database, &mut taker, |it| {
+                it.value::<bool>(&take, &[])
+            });
+            other.run(&format!("SELECT {meanwhile}; COMMIT"));
+            assert!(!waiting.join().unwrap(), "{meanwhile}");
+        });
+        other.run("DELETE FROM sequenced_message WHERE state = 'FAILED'");
+        let next = "SELECT next_position FROM sequence_instance WHERE name = 'numbers'";
+        assert_eq!(other.value::<i64>(next, &[]), 2, "{meanwhile}");
+    }
+}
+
+#[test]
+fn privileges_and_row_security_hold() {
+    let (_database, mut session) = with_extension(SET_UP);
+    session.run("CREATE ROLE compiled_taker; SELECT inbox_grant('compiled_taker', 'consumer')");
+    let claims = "inbox_claim_0, sequential_inbox_idempotence";
+    for (change, expected) in [
+        (String::new(), "true"),
+        (
+            format!("REVOKE INSERT ON {claims} FROM compiled_taker;"),
+            "42501",
+        ),
+        (
+            claims
+                .split(", ")
+                .map(|it| format!("ALTER TABLE {it} ENABLE ROW LEVEL SECURITY;"))
+                .collect(),
+            "42501",
+        ),
+    ] {
+        for message in [
+            ["plain", "m", "", "", ""],
+            ["line", "m", "c", "", ""],
+            ["numbers", "m", "c", "", "1"],
+            ["order", "m", "c", "placed", ""],
+        ] {
+            let before = format!("{change} SET LOCAL ROLE compiled_taker");
+            assert_eq!(
+                compare(&mut session, &before, message).0,
+                expected,
+                "{change} {message:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_upgrade_keeps_the_grants_and_the_overloads() {
+    let database = Database::bare();
+    let mut session = Session::new(&database);
+    session.run(
+        "CREATE EXTENSION sequential_inbox VERSION '0.5.0'; CREATE ROLE upgraded_taker; SELECT inbox_grant('upgraded_taker', 'consumer');
+         CREATE FUNCTION own(id uuid) RETURNS boolean RETURN inbox_take('plain', id, NULL, 'p');
+         ALTER EXTENSION sequential_inbox UPDATE; SET track_functions = 'pl'",
+    );
+    let (observed, is_sql) = observe(
+        &mut session,
+        "SET LOCAL ROLE upgraded_taker",
+        "own(gen_random_uuid())",
+    );
+    assert!(observed.starts_with("true") && !is_sql, "{observed}");
+}
+
+/// Falling back is silent. A trigger or a setting of a test could keep all its takes away from the compiled code.
+#[test]
+fn the_tests_of_races_and_batches_use_it() {
+    let isolation = format!(
+        "{}; CALL start_again(); SELECT inbox_declare_sequence('line', ordering => 'arrival'), inbox_declare_sequence('numbers', ordering => 'position')",
+        include_str!("../isolation/setup.sql")
+    );
+    for set_up in [
+        &isolation,
+        include_str!("batches/setup.sql"),
+        include_str!("../fuzz/src/setup.sql"),
+    ] {
+        let (_database, mut session) = with_extension(set_up);
+        let calls: Vec<String> = session.value(
+            "SELECT array_agg(format('inbox_take(%L, ''m'', ''c'', ''p'', %L, 1)', name, messages -> 0 ->> 'type'))
+                 || 'inbox_take(''plain'', ''m'', NULL, ''p'')'::text
+             FROM sequence_type WHERE recording_until IS NULL AND 'keepOrder' <> ALL (options) AND (messages <> '[]' OR ordering <> 'conditions')",
+            &[],
+        );
+        assert!(calls.len() > 3);
+        for call in calls {
+            assert!(!observe(&mut session, "", &call).1, "{set_up:.60}: {call}");
+        }
+    }
+}
