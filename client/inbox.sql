@@ -92,6 +92,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_fail_message(bigint, text, interval)',
         'inbox_next(bigint, text[])',
         'inbox_poll(text, integer, interval, integer, interval, text[], integer)',
+        'inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_postpone(text, text, uuid, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_postpone(text, uuid, text, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_postpone(text, uuid, uuid, bytea, interval, text, bigint, bytea, jsonb, text)',
         'inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
         'inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
@@ -134,8 +138,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_force(bigint)',
         'inbox_force_all(bigint)',
         'inbox_housekeeping(integer)',
+        'inbox_pause(text)',
         'inbox_release(text, text)',
         'inbox_release(text, uuid)',
+        'inbox_resume(text)',
         'inbox_retry(bigint)',
         'inbox_run_housekeeping(interval)',
         'inbox_skip(bigint)',
@@ -257,10 +263,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_check_consumer(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_may_use_ring(text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_name(sequence_type, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_outlives_ring(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claiming_instance(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_claimed(sequence_type, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_claimed_as(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_bind_to_type(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_claim(sequence_type, text, text, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_delete_claim(sequence_type, text, text, bigint, boolean)']),
@@ -308,6 +314,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_claim_out_of_line(sequence_type, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_sequenced(text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_batch(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_warn_of_missing_context(text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_catch_up(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_first(sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_plain(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_hand_out(bigint, bigint)']),
@@ -315,16 +325,16 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_declaration_for(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit(sequence_type, sequence_instance, text, text, text, bigint, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_place_in_line(bigint, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, text, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_blocker(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_end_of_line(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_releasable(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_waits_for(sequence_type, bigint)']),
-    ('internal', 'operator', 'both', ARRAY['_inbox_dissolve_line(bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_warn_of_missing_context(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
@@ -333,7 +343,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_find_runs(bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_runs(sequence_type, bigint[], text[], text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_records(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])']),
     ('internal', 'any', 'both', ARRAY[
@@ -348,6 +358,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_are_complete(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_wait_for(sequence_type, bigint, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_plan(sequence_type, bigint[], text[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_runs(sequence_type, bigint[], text[], text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_completed(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_undeclared(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_declarations()']),
@@ -356,14 +367,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_sequence_of(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_type(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_recording(sequence_type)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_given_position(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_positions(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_line(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_decide(sequence_type, sequence_instance, text, text, bigint, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_save_instance(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_admit(sequence_type, text, text, text, bigint, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decide(sequence_type, sequence_instance, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)']),
@@ -375,11 +382,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_always_has_instance(sequence_type)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_completed_by_batch(sequence_type, bigint[])']),
-    ('internal', 'operator', 'both', ARRAY['_inbox_remove_dead_letters(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_remove_leftovers(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_removable_instances(bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_keep_streams(integer)']),
@@ -391,7 +396,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_instance_expiry(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_position(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_context(sequence_type, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_busy_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_close_instances(bigint[], interval)']),
@@ -399,19 +404,27 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_message_has_passed(bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_accept(sequence_type, sequenced_message, bytea, sequence_instance, bigint, text, text, text, boole'
-        'an)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance)']),
+        'an, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_try_requeue(sequence_type, sequence_instance, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_catch_up(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_requeue_all(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_requeue(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_processed_here(text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message, text,'
-        ' interval, integer)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint)']),
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_dead(text, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_if_all_wait(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_unfinished(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_notify(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_promote_heads(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_end_lease(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_position(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_position(text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_decode_ranges(bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_encode_ranges(int8multirange)']),
@@ -423,28 +436,22 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_releasable(sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_waits_for(bigint)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_of_gap(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_position_plan(sequence_type, bigint[], text[], bigint[], integer[], boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_backdating()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_at(text, timestamp with time zone, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_plan(bigint[], bigint[], integer[], boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_new_message(text, text, bigint, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_without_content(sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_size(bytea, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_message(text, text, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_notify(bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_move_run_end(sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_clear_leases(bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_store_failure(sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_error_entry(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_probe_record(text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_resolve_failure(text, text, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_stored(sequence_type, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_passed_types(bigint, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_has_unfinished(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_parallel(text, anyarray, integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
@@ -459,49 +466,59 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_rest_of_batch(boolean[], text[], text[], text[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_not_stored_since(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], boolean, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_no_payload()']),
     ('internal', 'any', 'both', ARRAY['_inbox_no_payload_text()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_no_payload()']),
     ('internal', 'any', 'both', ARRAY['_inbox_payload(bytea, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_consumer_declaration(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_key_type(boolean, text, text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_delivery(sequence_type, text, text, text, bytea, text, bigint, bytea, jsonb)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text)']),
+        '_inbox_delivery(sequence_type, text, text, text, boolean, text, bigint, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_substitute_id(text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_substitute_id(text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_check_duplicate(sequence_type, text, sequenced_message, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_check_not_stored_since(text[], text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_resend(bigint, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_survey(text, text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
+        '_inbox_validate(sequence_type, text, text, sequenced_message, bytea, boolean, boolean, boolean, bigint, b'
+        'oolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text, boolean, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_retry_policy(integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_backoff(integer, integer, interval)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, integer, interval, '
-        'boolean)']),
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, text, integer, inte'
+        'rval)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_delivery(text, text, text, bytea, text, bigint, bytea, jsonb, text, text, text, integer, inte'
+        'rval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], integer, bigint[], bigint[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], integer, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], text[], bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_choose_heads(sequence_type, text, text[], integer, bigint[], integer, interval)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_with_successors(bigint[], integer)']),
+        '_inbox_lease_runs(sequence_type, bigint[], integer, interval, bigint[], bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_as_text(bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_take(sequence_type, text, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_take_message(text, text, text, bytea, text, bigint, bytea, jsonb, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_put(sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'uncompiled', ARRAY['_inbox_try_claim(text, text, bigint)']),
     ('internal', 'owner', 'both', ARRAY[
         '_inbox_close_new_objects()',
@@ -541,7 +558,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'nothing',
         '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
-    ('both', 'nothing', '{inbox_settings}'),
+    ('both', 'nothing', '{inbox_settings, _inbox_due, _inbox_retries, _inbox_incoming}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -562,7 +579,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim,
         _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
-    ('any', 'SELECT', '{inbox_paused_consumer}', NULL),
+    ('any', 'SELECT', '{inbox_paused_consumer, _inbox_due, _inbox_retries, _inbox_incoming}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -749,8 +766,7 @@ END;
 --     CONFLICT, its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
 -- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression
--- again in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY,
--- SKIPPED, WAITING.
+-- again in every statement that writes.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -965,13 +981,22 @@ ALTER TABLE @extschema@.sequenced_message
     ADD COLUMN IF NOT EXISTS is_tombstone boolean NOT NULL DEFAULT false,
     ADD COLUMN IF NOT EXISTS invalid jsonb,
     ADD COLUMN IF NOT EXISTS leased_until timestamptz,
-    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false;
+    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS conflicts integer NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS arrival_id bigint;
 CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
-CREATE INDEX IF NOT EXISTS sequenced_message_instance
-    ON @extschema@.sequenced_message (sequence_instance_id, state, position, created_at);
-CREATE INDEX IF NOT EXISTS sequenced_message_due
-    ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_line
+    ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
+-- The next three belong to the views _inbox_due, _inbox_retries and _inbox_incoming.
+CREATE INDEX IF NOT EXISTS sequenced_message_queue ON @extschema@.sequenced_message (
+    message_type, (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
+    coalesce(leased_until, next_attempt_at), id) WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_retries ON @extschema@.sequenced_message (sequence_instance_id, position)
+    WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming
+    ON @extschema@.sequenced_message (sequence_instance_id, coalesce(arrival_id, id))
+        WHERE (state = 'INCOMING') IS TRUE;
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
     ON @extschema@.sequenced_message (sequence_instance_id, position)
         WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
@@ -983,6 +1008,8 @@ CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_mess
       AND (state = 'FAILED' AND next_attempt_at IS NULL
           OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
 COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
@@ -996,7 +1023,7 @@ COMMENT ON COLUMN @extschema@.sequenced_message.rejected IS 'FAILED, because its
 COMMENT ON COLUMN @extschema@.sequenced_message.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.sequenced_message.last_error IS 'the newest failure, or why the message was rejected';
 COMMENT ON COLUMN @extschema@.sequenced_message.next_attempt_at IS
-    'from when on inbox_next() may hand it out; NULL: never';
+    'from when it is due; NULL: it waits, is READY behind the head of its context, or has ended';
 COMMENT ON COLUMN @extschema@.sequenced_message.created_at IS 'when the message was stored';
 COMMENT ON COLUMN @extschema@.sequenced_message.state_changed_at IS 'when its state last changed';
 COMMENT ON COLUMN @extschema@.sequenced_message.payload IS 'the payload, as it was received';
@@ -1018,15 +1045,21 @@ COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
     'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead '
     'of it';
 COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS
-    'it was delivered alone, so the expiry of this lease counts as a failure';
+    'it is delivered alone, and the expiry of its lease counts as a failure';
+COMMENT ON COLUMN @extschema@.sequenced_message.conflicts IS
+    'deadlocks, lock timeouts and serialization failures in a row';
+COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
+    'if it was resent with another context: orders it instead of id';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
     'finds the messages of a consumer whose type may not be declared';
 COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
-COMMENT ON INDEX @extschema@.sequenced_message_instance IS 'finds the unfinished messages of an instance';
-COMMENT ON INDEX @extschema@.sequenced_message_due IS 'finds what inbox_next() may hand out';
+COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';
+COMMENT ON INDEX @extschema@.sequenced_message_retries IS 'the retries of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming IS 'messages without a place';
 -- Checks of arguments.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_text(argument text, given text, max_bytes integer) RETURNS void
@@ -1617,7 +1650,8 @@ DECLARE
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
-        PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
+        -- A row whose xmax is 0 was not deleted, and shared locks on it would only create multixacts.
+        PERFORM FROM @extschema@.inbox_claim_ring r WHERE r.generation >= 0 AND r.xmax <> 0 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
         PERFORM @extschema@._inbox_check_snapshot(
             '@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
@@ -2617,8 +2651,7 @@ END $$;
 -- ------------------------------------------------------------------
 --     a plain consumer        under its name          no
 --     a sequence that ends    no                      yes, and it is deleted with its instance
---     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive
--- claim_retention
+--     a stream                under its stream name   too, if inbox_claim() made it
 --
 -- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A
 -- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
@@ -2662,14 +2695,6 @@ SELECT CASE
     WHEN (declared).name IS NULL THEN type
     WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream)
         THEN @extschema@._inbox_stream_name(type)
-END $$;
-
--- A position stream remembers ids for the longer of its retention and claim_retention.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN declared.ordering = 'position'
-        AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
 END $$;
 
 -- Returns the instance that has claimed a message. The ring does not know it.
@@ -2725,6 +2750,21 @@ BEGIN
     RETURN false;
 END $$;
 
+-- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
+-- that it comes with: one for the sequence, which arbitrates, and one for the type. Returns false if another type has
+-- the id. Takes the gate and the claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_to_type(sequence text, type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text := repeat(chr(1), 3) || type;
+BEGIN
+    IF @extschema@._inbox_insert_plain_claim(repeat(chr(1), 2) || sequence, key) THEN
+        PERFORM @extschema@._inbox_insert_plain_claim(of_type, key);
+        RETURN true;
+    END IF;
+    RETURN @extschema@._inbox_ring_has(of_type, key);
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -2739,7 +2779,7 @@ BEGIN
         FOR KEY SHARE;
         IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
             RETURN false;
-        ELSIF purpose <> 'claimed' AND NOT @extschema@._inbox_outlives_ring(declared) THEN
+        ELSIF purpose <> 'claimed' THEN
             RETURN true;
         END IF;
     ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN
@@ -3126,7 +3166,7 @@ BEGIN
         ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
         PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
     END LOOP;
-    IF NOT in_ring OR @extschema@._inbox_outlives_ring(declared) THEN
+    IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (
             message_type, idempotence_id, sequence_instance_id, processed_at)
         SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
@@ -3136,21 +3176,27 @@ BEGIN
     END IF;
 END $$;
 
--- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
+-- Does _inbox_mark_processed() for messages of one type. Expects their instances or records to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(
     declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now timestamptz := clock_timestamp();
-    key text;
+    now      timestamptz := clock_timestamp();
+    in_table text[] := @extschema@._inbox_find_in_table(declared, type, keys);
+    key      text;
 BEGIN
     -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
-    FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
+    FOREACH key IN ARRAY in_table LOOP
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
         WHERE c.message_type = type AND c.idempotence_id = key;
     END LOOP;
-    PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    IF in_table <> '{}' THEN
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(in_table));
+    END IF;
+    IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    END IF;
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
@@ -3188,15 +3234,13 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now            timestamptz := clock_timestamp();
-    ring_retention interval := @extschema@._inbox_read_setting('claim_retention');
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
     stream         record;
     part           record;
     more           boolean := false;
 BEGIN
     FOR stream IN
-        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor,
-            now - greatest(ring_retention, CASE s.ordering WHEN 'position' THEN s.retention END) AS claimed_before
+        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor
         FROM @extschema@.sequence_type s
         LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
         LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
@@ -3205,11 +3249,11 @@ BEGIN
               OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
         ORDER BY 1
     LOOP
-        part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.claimed_before, batch_size);
+        part := @extschema@._inbox_expire_claim_range(stream.type, '', claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         CONTINUE WHEN part.last IS NULL;
         part := @extschema@._inbox_expire_claim_range(
-            stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
+            stream.type, coalesce(stream.cursor, part.last), claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
         ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;
@@ -3300,15 +3344,17 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RAISE undefined_object USING
         MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
-        HINT = 'Declare its sequence with inbox_declare_sequence().';
+        HINT = 'Declare its sequence with inbox_declare_sequence().'
+            || CASE kind WHEN 'sequence' THEN '' ELSE ' One without types needs ordering => ''arrival''.' END;
 END $$;
 
--- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On
--- Citus, LOCK TABLE would involve all nodes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS void
+-- Locks the table sequence_instance in ROW EXCLUSIVE mode, which keeps all declarations as they are until the
+-- transaction ends. Returns true. On Citus, LOCK TABLE would involve all nodes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+    RETURN true;
 END $$;
 
 -- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
@@ -3320,7 +3366,8 @@ BEGIN
     IF sequence IS NULL THEN
         RETURN NULL;
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence FOR SHARE;
+        -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
     END IF;
     SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence;
     RETURN declared;
@@ -3382,16 +3429,21 @@ BEGIN
 END $$;
 
 -- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
--- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Returns NULL
--- if the instance does not exist.
+-- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Each version
+-- of the row slows down the next call, so a local setting spares repeated UPDATEs. Returns NULL if there is no such
+-- row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
+    mark   text := '@extschema@.' || instance;
     locked @extschema@.sequence_instance;
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state
-    WHERE i.id = instance
-    RETURNING i.* INTO locked;
+    IF current_setting('inbox.locked_instance', true) = mark THEN
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
+    ELSIF instance IS NOT NULL THEN
+        UPDATE @extschema@.sequence_instance i SET state = i.state WHERE i.id = instance RETURNING i.* INTO locked;
+        mark := set_config('inbox.locked_instance', mark, true);
+    END IF;
     RETURN locked;
 END $$;
 
@@ -3446,20 +3498,22 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise,
--- locks it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_busy_instance(sequence text, context text) RETURNS bigint
+-- Locks the instance of a context, unless a running handler has: then it "is_busy", and only kept from being deleted.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_context(
+    declared @extschema@.sequence_type, context text, OUT instance @extschema@.sequence_instance, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
-DECLARE
-    instance bigint;
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context
     FOR NO KEY UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
-        SELECT i.id INTO instance FROM @extschema@.sequence_instance i
-        WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
+        SELECT i.* INTO instance FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context
+        FOR KEY SHARE;
     END IF;
-    RETURN instance;
+    is_busy := instance.id IS NOT NULL;
+    IF NOT is_busy THEN
+        instance := @extschema@._inbox_lock_context(declared, context);
+    END IF;
 END $$;
 
 -- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
@@ -3508,7 +3562,9 @@ DECLARE
     now    timestamptz := clock_timestamp();
     expiry timestamptz := now + retention;
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
+    UPDATE @extschema@.sequence_instance i SET
+        state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),
+        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END
     WHERE i.id = ANY (instances);
 END $$;
 
@@ -3518,19 +3574,158 @@ RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
     SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL
     GROUP BY 1 $$;
+-- What is stored for an instance, its "line", and what is due. The "head" of a line is its first READY message.
+
+-- A dead letter is a failed message that nothing will retry. With RETURN, the collation would not match the indexes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_dead(state text, next_attempt_at timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT state = 'FAILED' AND next_attempt_at IS NULL $$;
+
+-- What can be handed out or decided, in one queue for each state and one for leases. A lease moves the due time. READY
+-- and INCOMING messages are due whatever the clock says, so their time only orders them. A READY message behind the
+-- head has no next_attempt_at and is not here, except for a former head that was overtaken.
+CREATE OR REPLACE VIEW @extschema@._inbox_due AS
+SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next_attempt_at,
+    CASE WHEN m.leased_until IS NOT NULL OR m.leased_alone THEN 'LEASED' ELSE m.state END AS queue,
+    coalesce(m.leased_until, m.next_attempt_at) AS due_at
+FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
+
+-- With IS TRUE, the next two conditions only match their own indexes.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) IS TRUE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
+SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
+FROM @extschema@.sequenced_message m
+WHERE (m.state = 'INCOMING') IS TRUE;
+
+-- A poll writes its lease only into the READY messages and the last message of a run. This view has the last ones,
+-- whose leases also cover the WAITING messages before them.
+CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
+SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
+WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
+
+-- Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY with
+-- LIMIT does so even in a plan that was made while the table was empty.
+--
+-- Only has_undecided and _inbox_first_if_all_wait() use the state order, to search once instead of for each state:
+-- FAILED < INCOMING < READY < SKIPPED < WAITING.
+CREATE OR REPLACE VIEW @extschema@._inbox_line AS
+SELECT i.id, i.state, i.next_position, i.processed_ahead,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'READY'
+     ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1) AS head,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_ready,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_failed,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_skipped,
+    (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = i.id ORDER BY r.position LIMIT 1) IS TRUE
+        AS has_retry,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state < 'READY' LIMIT 1) IS TRUE AS has_undecided,
+    i.name
+FROM @extschema@.sequence_instance i;
+COMMENT ON VIEW @extschema@._inbox_due IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_retries IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_incoming IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_if_all_wait(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT CASE m.state WHEN 'WAITING' THEN m.id END FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1);
+END $$;
+
+-- Whether an instance has a message that will still be processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance) THEN
+        RETURN false;
+    END IF;
+    RETURN @extschema@._inbox_stores(instance, 'WAITING')
+        OR (SELECT l.head IS NOT NULL OR l.has_incoming OR l.has_retry FROM @extschema@._inbox_line l
+            WHERE l.id = instance);
+END $$;
+
+-- Announces that these instances have READY messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_notify(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_read_setting('notify')::boolean THEN
+        PERFORM pg_notify('sequential_inbox', i.id::text) FROM unnest(instances) AS i (id) WHERE i.id IS NOT NULL;
+    END IF;
+END $$;
+
+-- Makes the heads of these lines due. Call it when a head may have changed. Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_promote_heads(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = m.state_changed_at
+    WHERE m.next_attempt_at IS NULL AND m.id = ANY (ARRAY(
+        SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
+END $$;
+
+-- Marks messages as READY: any of one instance, or one of each. A retry that was "due_since" earlier keeps that time.
+-- Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
+    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    since     timestamptz := least(clock_timestamp(), due_since);
+    is_single boolean := cardinality(messages) = cardinality(instances);
+    all_due   boolean;
+BEGIN
+    WITH marked AS (
+        UPDATE @extschema@.sequenced_message m SET
+            state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
+            next_attempt_at = CASE WHEN is_single AND (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = m.sequence_instance_id AND o.state = 'READY' LIMIT 1) IS NULL THEN since
+            END,
+            leased_until = coalesce(m.leased_until, (
+                SELECT e.leased_until FROM @extschema@._inbox_run_end e
+                WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+                ORDER BY e.position LIMIT 1))
+        WHERE m.id = ANY (messages)
+        RETURNING m.next_attempt_at)
+    SELECT count(m.next_attempt_at) = count(*) INTO all_due FROM marked m;
+    IF NOT all_due THEN
+        PERFORM @extschema@._inbox_promote_heads(instances);
+    END IF;
+    PERFORM @extschema@._inbox_notify(instances);
+END $$;
+
+-- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
+-- to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, message bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
+    WHERE m.id = ANY (message || ARRAY(
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
+END $$;
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
--- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
-
--- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot
--- hide it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
-LANGUAGE sql IMMUTABLE RETURN interval '100 years';
-
--- Since when a message is really due.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(
-    state text, next_attempt_at timestamptz, state_changed_at timestamptz)
-RETURNS timestamptz
-LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call. If its is_tombstone is
+-- NULL, the caller does not know the content.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
     type text, key text, place bigint, message_key bytea, headers jsonb)
@@ -3553,6 +3748,10 @@ RETURNS @extschema@.sequenced_message
 LANGUAGE sql AS $$
 SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_size(payload bytea, message_key bytea, headers jsonb) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN coalesce(octet_length(payload), 0)::bigint + coalesce(octet_length(message_key), 0)
+    + coalesce(octet_length(headers::text), 0);
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -3564,126 +3763,81 @@ BEGIN
     RETURN message;
 END $$;
 
--- Announces that these instances have READY messages.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_notify(instances bigint[]) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF @extschema@._inbox_read_setting('notify')::boolean THEN
-        PERFORM pg_notify('sequential_inbox', i.id::text) FROM unnest(instances) AS i (id) WHERE i.id IS NOT NULL;
-    END IF;
-END $$;
-
--- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
+-- Stores a message in its state, and ends its lease. If it has a record, that keeps the fields that the message lacks,
+-- and gets its "errors" in addition. Expects the claim, and unless the message is INCOMING, the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    now    timestamptz := clock_timestamp();
-    due    timestamptz := CASE
-        WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating()
-    END;
-    stored bigint;
+    now     timestamptz := clock_timestamp();
+    keeps   boolean := message.is_tombstone IS NULL;
+    is_last boolean := message.state = 'READY' AND message.sequence_instance_id IS NOT NULL
+        AND @extschema@._inbox_stores(message.sequence_instance_id, 'READY');
+    stored  bigint;
 BEGIN
-    PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
-    INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, last_error,
-         next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone)
-    VALUES
-        (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
-         message.rejected_because IS NOT NULL, message.rejected_because, message.last_error,
-         due, now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
+    IF message.invalid IS NULL AND @extschema@._inbox_size(new_payload, message.message_key, message.headers) > 1048576
+    THEN
+        PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
+    END IF;
+    INSERT INTO @extschema@.sequenced_message AS m (
+        message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
+        conflicts, last_error, errors, next_attempt_at, state_changed_at, payload, message_key, headers, label,
+        is_tombstone, invalid, leased_alone)
+    VALUES (
+        message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
+        message.rejected_because IS NOT NULL, message.rejected_because, coalesce(message.attempts, 0),
+        coalesce(message.conflicts, 0), left(message.last_error, 1000000), coalesce(message.errors, '[]'),
+        CASE WHEN message.state IN ('READY', 'INCOMING') AND NOT is_last THEN now ELSE message.next_attempt_at END,
+        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE,
+        message.invalid, message.leased_alone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
         created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
+        arrival_id = CASE
+            WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN EXCLUDED.id ELSE m.arrival_id
+        END,
         position = EXCLUDED.position,
         state = EXCLUDED.state,
         rejected = EXCLUDED.rejected,
         rejected_because = EXCLUDED.rejected_because,
-        last_error = coalesce(EXCLUDED.last_error, m.last_error),
+        attempts = coalesce(message.attempts, m.attempts),
+        conflicts = coalesce(message.conflicts, m.conflicts),
+        last_error = coalesce(EXCLUDED.last_error, CASE WHEN message.errors IS NULL THEN m.last_error END),
+        errors = (EXCLUDED.errors || m.errors) - 10,
         next_attempt_at = EXCLUDED.next_attempt_at,
-        state_changed_at = EXCLUDED.state_changed_at,
-        payload = EXCLUDED.payload,
-        message_key = EXCLUDED.message_key,
-        headers = EXCLUDED.headers,
+        state_changed_at = now,
+        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps THEN m.payload END),
+        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps THEN m.message_key END),
+        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps THEN m.headers END),
+        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps THEN m.invalid END),
         label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = EXCLUDED.is_tombstone,
-        invalid = NULL, leased_until = NULL, leased_alone = false
+        is_tombstone = coalesce(message.is_tombstone, m.is_tombstone AND EXCLUDED.payload IS NULL),
+        leased_until = NULL,
+        leased_alone = EXCLUDED.leased_alone
     RETURNING m.id INTO stored;
-    IF due IS NOT NULL THEN
+    IF is_last THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY[message.sequence_instance_id]);
+    END IF;
+    IF message.state IN ('READY', 'INCOMING') AND message.sequence_instance_id IS NOT NULL THEN
         PERFORM @extschema@._inbox_notify(ARRAY[message.sequence_instance_id]);
     END IF;
     RETURN stored;
 END $$;
 
--- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases
--- also cover the WAITING messages before them.
-CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
-SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
-WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
-COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
+CREATE OR REPLACE FUNCTION @extschema@._inbox_error_entry(error text) RETURNS jsonb
+LANGUAGE sql RETURN jsonb_build_array(jsonb_build_object('at', clock_timestamp(), 'error', left(error, 2000)));
 
--- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would
--- lose its lease.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_move_run_end(message @extschema@.sequenced_message) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
-        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
-        WHERE m.leased_until IS NULL AND m.id = (
-            SELECT o.id FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
-              AND o.position < message.position
-            ORDER BY o.position DESC LIMIT 1);
-    END IF;
-END $$;
-
--- Ends the lease of a context, so that the next poll starts again at its first message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_clear_leases(instance bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
-    WHERE m.sequence_instance_id = instance AND m.leased_until IS NOT NULL;
-END $$;
-
--- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is
--- stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea)
-RETURNS void
+-- Raises 40001 if a message was stored after this transaction's snapshot. Only the unique index sees such a record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_record(type text, key text, instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(message.last_error, 2000)));
+    probe bigint;
 BEGIN
-    INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
-            last_error, errors,
-         next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone, invalid)
-    VALUES
-        (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
-         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts,
-         left(message.last_error, 1000000), failure,
-         message.next_attempt_at, now, new_payload, message.message_key, message.headers, message.label,
-         message.is_tombstone IS TRUE, message.invalid)
-    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
-        sequence_instance_id = EXCLUDED.sequence_instance_id,
-        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
-        position = EXCLUDED.position,
-        state = EXCLUDED.state,
-        rejected = EXCLUDED.rejected,
-        rejected_because = EXCLUDED.rejected_because,
-        attempts = EXCLUDED.attempts,
-        last_error = EXCLUDED.last_error,
-        errors = (EXCLUDED.errors || m.errors) - 10,
-        next_attempt_at = EXCLUDED.next_attempt_at,
-        state_changed_at = EXCLUDED.state_changed_at,
-        payload = coalesce(EXCLUDED.payload, m.payload),
-        message_key = coalesce(EXCLUDED.message_key, m.message_key),
-        headers = coalesce(EXCLUDED.headers, m.headers),
-        label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = (EXCLUDED.is_tombstone OR m.is_tombstone) AND coalesce(EXCLUDED.payload, m.payload) IS NULL,
-        invalid = coalesce(EXCLUDED.invalid, m.invalid),
-        leased_until = NULL, leased_alone = false;
-    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
+    INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+    VALUES (type, key, instance, 'FAILED')
+    ON CONFLICT DO NOTHING
+    RETURNING id INTO probe;
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
 END $$;
 
 -- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
@@ -3691,7 +3845,6 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key tex
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     failures integer;
-    probe    bigint;
 BEGIN
     IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
         RETURN;
@@ -3702,66 +3855,9 @@ BEGIN
     IF FOUND THEN
         PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- This transaction does not see a failure that was recorded after its snapshot. The unique index does, and so
-        -- this INSERT raises 40001.
-        INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-        VALUES (type, key, instance, 'FAILED')
-        ON CONFLICT DO NOTHING
-        RETURNING id INTO probe;
-        DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+        PERFORM @extschema@._inbox_probe_record(type, key, instance);
     END IF;
 END $$;
-
--- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since"
--- earlier keeps that time.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
-    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    since timestamptz := least(clock_timestamp(), due_since);
-    due   timestamptz := since - @extschema@._inbox_backdating();
-BEGIN
-    UPDATE @extschema@.sequenced_message m
-    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since,
-        leased_until = coalesce(m.leased_until, (
-            SELECT e.leased_until FROM @extschema@._inbox_run_end e
-            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
-            ORDER BY e.position LIMIT 1))
-    WHERE m.id = ANY (messages);
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-    PERFORM @extschema@._inbox_notify(instances);
-    RETURN true;
-END $$;
-
--- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min()
--- and max(), ORDER BY with LIMIT does so even in a plan that was made while the table was empty.
-CREATE OR REPLACE VIEW @extschema@._inbox_line AS
-SELECT i.id, i.state, i.next_position, i.processed_ahead,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1)
-        IS NULL AS is_empty,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED'
-        LIMIT 1) IS TRUE AS has_failed,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING'
-        LIMIT 1) IS TRUE AS has_incoming,
-    (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
-     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_waiting,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_ready,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_failed,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_skipped
-FROM @extschema@.sequence_instance i;
-COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
 -- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
 -- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
@@ -3809,22 +3905,9 @@ BEGIN
         FROM @extschema@.sequenced_message m
         JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
         JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NULL
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+          AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)
           AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
-END $$;
-
--- Whether an instance has a message that will still be processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF NOT @extschema@._inbox_stores(instance) THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_stores(instance, 'WAITING') OR @extschema@._inbox_stores(instance, 'READY') THEN
-        RETURN true;
-    END IF;
-    -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance);
 END $$;
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
@@ -3885,10 +3968,10 @@ BEGIN
     END IF;
     RETURN (
         -- Not through the index of the type.
-        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]
+        SELECT (array_agg(m.id ORDER BY coalesce(m.arrival_id, m.id)) FILTER (WHERE m.message_type = type))[1]
         FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
-          AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
+          AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR declared.on_failure = 'block'));
 END $$;
 
 -- Returns why a message has to wait, or NULL.
@@ -3916,7 +3999,8 @@ BEGIN
     END IF;
     own := @extschema@._inbox_find_message(type, key, false);
     PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = first AND own.sequence_instance_id = instance AND (own.created_at, own.id) <= (m.created_at, m.id);
+    WHERE m.id = first AND own.sequence_instance_id = instance
+      AND coalesce(own.arrival_id, own.id) <= coalesce(m.arrival_id, m.id);
     RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
 END $$;
 
@@ -3997,36 +4081,68 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
         SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
-        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        FROM (
+            SELECT array_agg(s ORDER BY s) AS ns, instances[s] AS instance,
+                jsonb_object_agg(types[s], s ORDER BY s DESC) AS first_of_type     -- of equal keys, the last counts
+            FROM unnest(ns) AS s WHERE instances[s] IS NOT NULL GROUP BY 2) AS c
         CROSS JOIN LATERAL (
-            SELECT ARRAY(
+            SELECT l.state, ARRAY(
                 SELECT (
                     SELECT CASE
                         WHEN count(p.has_passed) = count(*) THEN CASE
                             WHEN will_process THEN 'PROCESSED'
                             ELSE 'READY'
                         END
-                        WHEN count(p.has_passed) = 0 AND NOT will_process THEN 'WAITING'
+                        WHEN count(p.has_passed) = 0 AND NOT will_process AND l.state = 'OPEN' THEN 'WAITING'
                     END
                     FROM (
-                        SELECT coalesce(
-                            (SELECT true FROM unnest(c.ns) AS e (n)
-                                WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
-                            (SELECT true FROM @extschema@._inbox_instance_claim k
-                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
-                               AND k.processed_at IS NOT NULL LIMIT 1))
-                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t
-                            WHERE t.message_type = types[u.n])) AS o (type)
+                        SELECT CASE WHEN will_process AND (c.first_of_type -> o.type)::integer < u.n THEN true ELSE (
+                            SELECT true FROM @extschema@._inbox_instance_claim k
+                            WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
+                              AND k.processed_at IS NOT NULL LIMIT 1)
+                        END
+                        FROM unnest((
+                            SELECT t.predecessors FROM @extschema@.sequence_message_type t
+                            WHERE t.message_type = types[u.n])
+                        ) AS o (type)
                         OFFSET 0) AS p (has_passed))
                 FROM unnest(c.ns) AS u (n)) AS states
             FROM @extschema@._inbox_line l
-            WHERE l.id = c.instance AND CASE
-                WHEN l.state <> 'OPEN' THEN false
-                WHEN will_process THEN l.is_empty
-                ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
-            END
+            WHERE l.id = c.instance
+              AND CASE WHEN will_process THEN l.is_empty ELSE declared.options = '{}' AND NOT l.has_undecided END
             LIMIT 1) AS plan
         WHERE array_position(plan.states, NULL) IS NULL;
+END $$;
+
+-- Finds the contexts whose messages "ns" are their first READY ones, and release none that would run before the last
+-- of them. Returns those messages and their records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_runs(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
+    OUT records bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(u.n), array_agg(u.id) INTO ns, records
+    FROM @extschema@._inbox_by_instance(instances, ns) AS c
+    CROSS JOIN LATERAL (
+        SELECT array_agg(m.id ORDER BY m.rank) AS ids, max(m.arrival) AS last, array_agg(DISTINCT m.type) AS types,
+            count(*) FILTER (WHERE m.key = keys[c.ns[m.rank]] AND m.type = types[c.ns[m.rank]]) AS matches
+        FROM (
+            SELECT o.id, o.message_type AS type, o.idempotence_id AS key, coalesce(o.arrival_id, o.id) AS arrival,
+                row_number() OVER (ORDER BY o.position, coalesce(o.arrival_id, o.id) ROWS CURRENT ROW) AS rank
+            FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = c.instance AND o.state = 'READY'
+            LIMIT cardinality(c.ns)) AS m) AS line
+    CROSS JOIN unnest(c.ns, line.ids) AS u (n, id)
+    WHERE line.matches = cardinality(c.ns) AND (
+        SELECT NOT l.has_retry AND (
+            (SELECT coalesce(w.arrival_id, w.id) < line.last FROM @extschema@.sequenced_message w
+             WHERE w.sequence_instance_id = l.id AND w.state = 'WAITING'
+             ORDER BY w.position, coalesce(w.arrival_id, w.id) LIMIT 1) IS NOT TRUE
+            OR declared.options = '{}' AND NOT EXISTS (
+                SELECT FROM unnest(line.types) AS t (name) WHERE (
+                    SELECT true FROM @extschema@._inbox_instance_claim k
+                    WHERE k.sequence_instance_id = l.id AND k.message_type = t.name AND k.processed_at IS NOT NULL
+                    LIMIT 1) IS NULL))
+        FROM @extschema@._inbox_line l WHERE l.id = c.instance);
 END $$;
 
 -- Of these instances, which store nothing, returns the complete ones.
@@ -4047,26 +4163,23 @@ BEGIN
 END $$;
 -- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
--- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position
--- must be able to pass each position.
+-- The highest bigint is no position, because next_position must be able to pass each one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_position(place bigint) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN place BETWEEN 1 AND 9223372036854775806;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF place IS NULL THEN
-        RAISE null_value_not_allowed USING
-            MESSAGE = 'position must not be null',
+    IF @extschema@._inbox_is_position(place) IS NOT TRUE THEN
+        RAISE USING
+            ERRCODE = CASE WHEN place IS NULL THEN 'null_value_not_allowed' ELSE 'invalid_parameter_value' END,
+            MESSAGE = 'position must ' || CASE
+                WHEN place IS NULL THEN 'not be null'
+                WHEN place < 1 THEN 'be at least 1: ' || place
+                ELSE 'be at most 9223372036854775806: ' || place
+            END,
             DETAIL = format('Sequence "%s" is ordered by position.', sequence),
             HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
-    ELSIF place < 1 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at least 1: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
-    ELSIF place > 9223372036854775806 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at most 9223372036854775806: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
     END IF;
 END $$;
 
@@ -4082,14 +4195,16 @@ LANGUAGE sql IMMUTABLE RETURN (
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to
--- be a duplicate, so this does not save the start.
+-- With the option startAnywhere, a context starts at the first position that it sees, and while it is recorded, at the
+-- highest. The message may still turn out to be a duplicate, so this does not save the start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
+    IF @extschema@._inbox_is_recording(declared) THEN
+        instance.next_position := greatest(instance.next_position, place);
+    ELSIF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
         AND instance.processed_ahead = '{}'
     THEN
         PERFORM FROM @extschema@.sequenced_message m
@@ -4102,15 +4217,18 @@ BEGIN
     RETURN instance;
 END $$;
 
+-- Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
-RETURNS void
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF 'startAnywhere' = ANY (declared.options) THEN
-        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position
+    IF 'startAnywhere' = ANY (declared.options) OR declared.recording_until IS NOT NULL THEN
+        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position,
+            skipped_positions = i.skipped_positions + multirange(int8range(i.next_position, instance.next_position))
         WHERE i.id = instance.id AND i.next_position < instance.next_position;
     END IF;
+    RETURN instance;
 END $$;
 
 -- Returns why a message cannot have its position, or NULL if it can.
@@ -4155,8 +4273,8 @@ BEGIN
         RETURN;
     END IF;
     PERFORM @extschema@._inbox_check_position(instance.name, place);
-    instance := @extschema@._inbox_position_start(declared, instance, place);
-    PERFORM @extschema@._inbox_position_save_start(declared, instance);
+    instance := @extschema@._inbox_position_save_start(
+        declared, @extschema@._inbox_position_start(declared, instance, place));
     IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place)
         IS NOT NULL
     THEN
@@ -4192,39 +4310,43 @@ BEGIN
 END $$;
 
 -- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
--- rejected message finishes none: its position may belong to another one.
+-- rejected message finishes none: its position may belong to another one. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint, has_stored boolean)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     next  bigint := instance.next_position;
-    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}'
-        ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
+    done  int8multirange := CASE instance.processed_ahead
+        WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead)
+    END;
+    ahead int8multirange;
 BEGIN
     IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
-        SELECT greatest(next, processed, max(m.position)) INTO next
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
+        SELECT greatest(next, processed, l.last_waiting) INTO next FROM @extschema@._inbox_line l
+        WHERE l.id = instance.id;
     END IF;
-    IF processed < 9223372036854775807 THEN
-        ahead := ahead + multirange(int8range(processed, processed, '[]'));
+    IF @extschema@._inbox_is_position(processed) THEN
+        done := done + multirange(int8range(processed, processed, '[]'));
     END IF;
     LOOP
-        next := lower(multirange(int8range(next, NULL)) - ahead);
-        EXIT WHEN next = 9223372036854775807 OR NOT EXISTS (
+        next := lower(multirange(int8range(next, NULL)) - done);
+        EXIT WHEN next = 9223372036854775807 OR NOT has_stored;
+        EXIT WHEN NOT EXISTS (
             SELECT FROM @extschema@.sequenced_message m
             WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next
               AND NOT m.rejected
-              AND (m.state = 'SKIPPED' OR declared.on_failure = 'skip' AND m.next_attempt_at IS NULL));
+              AND (m.state = 'SKIPPED'
+                  OR declared.on_failure = 'skip' AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)));
         next := next + 1;
     END LOOP;
 
-    ahead := ahead * multirange(int8range(next, NULL));
+    ahead := done * multirange(int8range(next, NULL));
     instance.next_position := next;
     instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead
-    WHERE i.id = instance.id;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead,
+        skipped_positions = i.skipped_positions + multirange(int8range(least(i.next_position, next), next)) - done
+    WHERE i.id = instance.id AND (processed IS NOT NULL OR i.next_position <> next);
     RETURN instance;
 END $$;
 
@@ -4273,8 +4395,7 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[],
-    will_process boolean)
+    instances bigint[], positions bigint[], ns integer[], will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -4299,7 +4420,7 @@ BEGIN
         CROSS JOIN unnest(c.ns) AS u (n)
         WHERE line.fits AND (
             SELECT bool_and(
-                positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
+                positions[c.ns[r]] - r = positions[c.ns[1]] - 1)
             FROM generate_subscripts(c.ns, 1) AS r);
 END $$;
 -- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
@@ -4307,72 +4428,59 @@ END $$;
 -- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
 -- open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
--- do not. There is one query for each state, because then each one reads a single entry of the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, instance bigint)
+-- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters do
+-- not. There is one query for each state, because then each one reads a single entry of an index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, line bigint)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN least(
+        CASE declared.on_failure
+            WHEN 'skip' THEN (
+                SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = line ORDER BY 1 LIMIT 1)
+            ELSE (SELECT m.position FROM @extschema@.sequenced_message m
+                  WHERE m.sequence_instance_id = line AND m.state = 'FAILED' ORDER BY 1 LIMIT 1)
+        END,
         (SELECT m.position FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL) ORDER BY 1 LIMIT 1),
+         WHERE m.sequence_instance_id = line AND m.state = 'READY' ORDER BY 1 LIMIT 1),
         (SELECT m.position FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'READY' ORDER BY 1 LIMIT 1),
-        (SELECT m.position FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
+         WHERE m.sequence_instance_id = line AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
 END $$;
 
--- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_place_in_line(instance bigint, known @extschema@.sequenced_message)
-RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
-        RETURN known.position;
-    END IF;
-    RETURN (SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l
+    RETURN (
+        SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l
         WHERE l.id = instance);
 END $$;
 
--- Locks the line of a context, if there is one, and claims a message.
+-- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
+-- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
-    declared @extschema@.sequence_type, context text, type text, key text, OUT instance @extschema@.sequence_instance,
-    OUT is_claimed boolean)
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    -- If a failure has started a line while this waited for the claim, the inner block gives the claim back, and this
-    -- begins again: locks of instances come before claims.
-    LOOP
-        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
-        IF current_setting('transaction_isolation') = 'read committed' THEN
-            UPDATE @extschema@.sequence_instance i SET state = i.state
-            WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE
-            RETURNING i.* INTO instance;
-        ELSE
-            -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
-            instance := @extschema@._inbox_lock_context(declared, context);
-        END IF;
-        BEGIN
-            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
-            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
-                SELECT FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE);
-            RAISE SQLSTATE 'IB001';
-        EXCEPTION
-            WHEN SQLSTATE 'IB001' THEN NULL;
-        END;
-    END LOOP;
-END $$;
-
--- Returns why a message has to wait, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
-RETURNS text
-LANGUAGE sql AS $$
-SELECT CASE
-    WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place
-        THEN 'waits for an earlier message of its context'
+    IF instance.id IS NULL AND current_setting('transaction_isolation') = 'read committed' THEN
+        UPDATE @extschema@.sequence_instance i SET state = i.state
+        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
+            SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
+        RETURNING i.* INTO instance;
+    ELSIF instance.id IS NULL THEN
+        -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
+        instance := @extschema@._inbox_lock_context(declared, context);
+    END IF;
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    IF is_claimed THEN
+        SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = key),
+            instance.id IS NULL AND (
+                SELECT i.state = 'OPEN'
+                    OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
+                FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context)
+        INTO is_stored, new_line;
+    END IF;
 END $$;
 
 -- Returns the first message in line, if it waits.
@@ -4380,21 +4488,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extsc
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    first   record;
-    waiting record;
+    first bigint := @extschema@._inbox_first_if_all_wait(instance);
+    place bigint;
 BEGIN
-    SELECT m.id, m.state INTO first
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1;
-    IF first.state = 'WAITING' THEN     -- it sorts last, so all messages wait
-        RETURN ARRAY[first.id];
+    IF first IS NOT NULL THEN
+        RETURN ARRAY[first];
     END IF;
-    SELECT m.id, m.position INTO waiting
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-    ORDER BY m.position LIMIT 1;
-    IF NOT FOUND OR @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
-        RETURN '{}';
-    END IF;
-    RETURN ARRAY[waiting.id];
+    place := @extschema@._inbox_first_in_line(declared, instance);
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = place);
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -4406,10 +4509,6 @@ BEGIN
         AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
 END $$;
 
--- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_retention() RETURNS interval
-LANGUAGE sql IMMUTABLE RETURN interval '1 hour';
-
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint)
 RETURNS text[]
 LANGUAGE plpgsql AS $$
@@ -4420,30 +4519,6 @@ BEGIN
         SELECT ARRAY['message ' || m.id] FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = first
         LIMIT 1);
-END $$;
-
--- When an operator closes an instance, its messages hold nothing back any more.
--- Access: operator.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_dissolve_line(instance bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.sequence_instance_id = instance;
-END $$;
-
--- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
--- stores a plain message, for which no successor waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
-BEGIN
-    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
-        RAISE WARNING USING
-            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
-            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
-            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).',
-                @extschema@._inbox_shorten(declared.name));
-    END IF;
 END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
@@ -4458,44 +4533,22 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT p.n, CASE p.place WHEN 1 THEN 'READY' ELSE 'WAITING' END, p.place
-        FROM (
-            SELECT unnest(c.ns) AS n, line.last + generate_subscripts(c.ns, 1) AS place
-            FROM @extschema@._inbox_by_instance(instances, ns) AS c
-            CROSS JOIN LATERAL (
-                SELECT CASE
-                    WHEN count(*) = 0 THEN CASE WHEN NOT will_process THEN 0 END  -- nothing waits without one of these
-                    WHEN count(*) < 20 AND bool_and(m.state <> 'INCOMING') AND bool_or(m.holds_back)
-                    THEN greatest(max(m.position), (
-                        -- WAITING sorts last. Each further index condition would be tested for a whole page of entries.
-                        SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
-                        WHERE o.sequence_instance_id = c.instance AND (o.position > 0) IS TRUE
-                        ORDER BY o.state DESC, o.position DESC LIMIT 1))
-                END AS last
-                FROM (
-                    SELECT o.state, o.position, o.position > 0
-                        AND (declared.on_failure = 'block' OR o.next_attempt_at IS NOT NULL) AS holds_back
-                    FROM @extschema@.sequenced_message o
-                    -- Also FAILED and INCOMING.
-                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m
-                OFFSET 0) AS line
-            WHERE line.last IS NOT NULL) AS p;
+        SELECT c.ns[r], CASE WHEN r = 1 AND NOT line.holds_back THEN 'READY' ELSE 'WAITING' END, line.last + r
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT greatest(0, l.last, l.last_failed) AS last, l.last IS NOT NULL OR l.is_blocked AS holds_back
+            FROM (
+                SELECT greatest(o.last_waiting, o.last_ready) AS last, NULL::bigint AS last_failed, false AS is_blocked
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_undecided
+                UNION ALL
+                SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
+                    CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
+                LIMIT 1) AS l) AS line
+        CROSS JOIN generate_subscripts(c.ns, 1) AS r
+        WHERE line.holds_back OR NOT will_process;
 END $$;
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
-
--- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is
--- valid.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint)
-RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF declared.ordering IS DISTINCT FROM 'position' THEN
-        RETURN NULL;
-    ELSIF (place BETWEEN 1 AND 9223372036854775806) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_position(declared.name, place);
-    END IF;
-    RETURN place;
-END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
@@ -4505,32 +4558,35 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequ
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
--- Prepares a locked instance for a message that will be stored in it.
+-- Prepares an instance for a message that will be stored in it, and saves what _inbox_decide() has changed. Expects
+-- the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN CASE declared.ordering WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance) ELSE instance END;
+    RETURN CASE declared.ordering
+        WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance)
+        WHEN 'position' THEN @extschema@._inbox_position_save_start(declared, instance)
+        ELSE instance
+    END;
 END $$;
 
--- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place
--- first.
+-- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
+-- goes to the end of the line. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
-    INOUT place bigint, is_new boolean,
+    INOUT place bigint,
     OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
-        IF instance.id IS NOT NULL THEN
-            place := CASE
-                WHEN is_new THEN @extschema@._inbox_place_in_line(
-                    instance.id, @extschema@._inbox_find_message(type, key, false))
-                ELSE place
-            END;
-            reason := @extschema@._inbox_arrival_blocker(declared, instance, place);
+        place := coalesce(
+            place, CASE WHEN instance.id IS NOT NULL THEN @extschema@._inbox_end_of_line(instance.id) END);
+        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        THEN
+            reason := 'waits for an earlier message of its context';
         END IF;
     WHEN 'conditions' THEN
         reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
@@ -4558,85 +4614,6 @@ BEGIN
     END IF;
 END $$;
 
--- Saves what _inbox_decide() has changed in an instance, if the message may run but is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
-RETURNS void
-LANGUAGE sql AS $$ SELECT @extschema@._inbox_position_save_start(declared, instance) $$;
-
--- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the
--- decision duplicate. If the caller "will_process" the message as soon as it may run, its claim is marked as processed
--- right away.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
-    declared @extschema@.sequence_type, context text, type text, key text, given_place bigint, will_process boolean,
-    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text,
-    OUT rejected_because text)
-LANGUAGE plpgsql AS $$
-DECLARE
-    line    record;
-    verdict record;
-BEGIN
-    decision := 'duplicate';
-    IF declared.ordering = 'arrival' THEN
-        line := @extschema@._inbox_arrival_claim(declared, context, type, key);
-        IF NOT line.is_claimed THEN
-            RETURN;
-        END IF;
-        verdict := @extschema@._inbox_decide(declared, line.instance, type, key, NULL, true);
-    ELSIF @extschema@._inbox_is_claimed(declared, type, key) THEN     -- a duplicate needs no lock
-        RETURN;
-    ELSE
-        IF @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
-        END IF;
-        verdict := @extschema@._inbox_decide(
-            declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
-        IF NOT @extschema@._inbox_insert_claim(declared, type, key, (verdict.instance).id,
-            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
-        THEN
-            RETURN;
-        END IF;
-    END IF;
-    instance := verdict.instance;
-    place := verdict.place;
-    decision := verdict.decision;
-    reason := verdict.reason;
-    rejected_because := verdict.rejected_because;
-END $$;
-
--- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
-    OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(
-        message.message_type, message.idempotence_id, false);
-    first_context text;
-    here          @extschema@.sequence_instance;
-BEGIN
-    stored := known.id;
-    instance := known.sequence_instance_id;
-    IF declared.ordering = 'arrival' THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i
-        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
-        released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
-        RETURN;
-    END IF;
-    instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
-    SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
-    IF first_context IS DISTINCT FROM context THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i
-        WHERE i.name = declared.name AND i.context_id = context;
-        instance := coalesce(instance, here.id);
-        IF declared.ordering = 'position' THEN
-            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
-        END IF;
-        reason := coalesce('the message was received in context "' || first_context || '"', reason);
-    END IF;
-    released := @extschema@._inbox_stores(instance, 'READY');
-END $$;
-
 -- Where a failure stands. "known" is the record that the message already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
@@ -4648,7 +4625,9 @@ BEGIN
         SELECT p.* INTO place, rejected_because
         FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
     ELSIF declared.ordering = 'arrival' THEN
-        place := @extschema@._inbox_place_in_line(instance.id, known);
+        place := coalesce(
+            CASE WHEN known.sequence_instance_id = instance.id THEN known.position END,
+            @extschema@._inbox_end_of_line(instance.id));
         IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
             PERFORM @extschema@._inbox_reopen(declared, instance);
         END IF;
@@ -4696,11 +4675,10 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
 END $$;
 
--- How long a complete instance is kept.
+-- How long a complete instance is kept. An empty line has no claims, but somebody may have just asked for its id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
 LANGUAGE sql IMMUTABLE AS $$
-SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention()
-    ELSE (declared).retention END $$;
+SELECT CASE (declared).ordering WHEN 'arrival' THEN '1 hour' ELSE (declared).retention END $$;
 
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
 -- search_path of its user, so this one sets its own.
@@ -4717,31 +4695,35 @@ BEGIN
     END;
 END $$;
 
--- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
--- closes the instance if it is complete. Returns whether a message is READY.
+-- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
+-- is complete. Returns whether a message is READY. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_stored boolean;
+    has_stored boolean := instance.id IS NOT NULL AND @extschema@._inbox_stores(instance.id);
     ready      bigint[];
 BEGIN
     IF instance.id IS NULL THEN
         RETURN false;
     ELSIF declared.ordering = 'position' THEN
-        instance := @extschema@._inbox_advance(declared, instance, processed);
+        instance := @extschema@._inbox_advance(declared, instance, processed, has_stored);
     END IF;
-    has_stored := @extschema@._inbox_stores(instance.id);
     IF has_stored AND @extschema@._inbox_stores(instance.id, 'WAITING') THEN
         ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
         IF ready <> '{}' THEN
-            RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
+            PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
+            RETURN true;
         END IF;
     ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    RETURN has_stored AND @extschema@._inbox_stores(instance.id, 'READY');
+    IF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY[instance.id]);
+        RETURN true;
+    END IF;
+    RETURN false;
 END $$;
 
 -- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
@@ -4779,18 +4761,15 @@ BEGIN
         last_error = coalesce(m.last_error, reason),
         next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
     WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
-    IF declared.ordering = 'arrival' THEN
-        PERFORM @extschema@._inbox_dissolve_line(instance);
+    IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
+        UPDATE @extschema@.sequenced_message m SET position = NULL
+        WHERE m.sequence_instance_id = instance AND m.state <> 'READY';
     END IF;
     UPDATE @extschema@.sequence_instance i SET
         state = new_state, closed_at = now, closed_by_operator = by_operator,
         retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
     WHERE i.id = instance;
 END $$;
-
--- Whether a message that need not wait has an instance, too.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering <> 'arrival' $$;
 
 -- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
 -- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
@@ -4807,7 +4786,7 @@ BEGIN
         SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
         WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process)
         WHERE declared.ordering = 'position'
         UNION ALL
         SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
@@ -4818,9 +4797,15 @@ END $$;
 -- Which instances such a plan has completed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
 RETURNS bigint[]
-LANGUAGE sql AS $$
-SELECT CASE (declared).ordering
-    WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'conditions' THEN
+        RETURN @extschema@._inbox_conditions_completed(declared, instances);
+    END IF;
+    RETURN ARRAY(
+        SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
+        WHERE declared.required_types <> '{}' AND @extschema@._inbox_position_is_complete(declared, i.id));
+END $$;
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
 -- Releases what waited for a message that has left this instance. The library calls this, too.
@@ -4834,22 +4819,24 @@ END $$;
 
 -- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
 -- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
--- that the instance has a READY message.
+-- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
     declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance,
-    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint,
-    OUT released boolean)
+    instance @extschema@.sequence_instance, place bigint,
+    decision text, reason text, rejected_because text, is_stored boolean, will_process boolean,
+    OUT stored bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
 BEGIN
-    IF @extschema@._inbox_has_line(declared) THEN
+    IF is_stored AND @extschema@._inbox_has_line(declared) THEN
         old := (@extschema@._inbox_find_message(
             message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL THEN
+        IF coalesce(old, instance.id) IS NOT NULL
+            AND (is_stored OR current_setting('transaction_isolation') <> 'read committed')
+        THEN
             PERFORM @extschema@._inbox_resolve_failure(
                 message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
@@ -4857,7 +4844,9 @@ BEGIN
     ELSE
         message.sequence_instance_id := instance.id;
         message.position := place;
-        message.state := CASE decision WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' ELSE 'FAILED' END;
+        message.state := CASE decision
+            WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
+        END;
         IF decision = 'rejected' THEN
             message.rejected_because := rejected_because;
             message.last_error := reason;
@@ -4865,132 +4854,175 @@ BEGIN
                 declared, message.message_type, message.idempotence_id, instance.id);
         ELSIF decision = 'buffered' THEN
             instance := @extschema@._inbox_reopen(declared, instance);
-        ELSE
-            PERFORM @extschema@._inbox_save_instance(declared, instance);
+        ELSIF decision = 'process' THEN
+            instance := @extschema@._inbox_open_line(declared, instance);
         END IF;
         stored := @extschema@._inbox_store_message(message, payload);
-        released := @extschema@._inbox_stores(instance.id, 'READY');
     END IF;
     IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
         PERFORM @extschema@._inbox_message_has_passed(old);
     END IF;
 END $$;
 
--- Gives the INCOMING messages of a locked instance their places, in the order of their arrival.
+-- Returns the first INCOMING messages of an instance, or with NULL, all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_incoming(line bigint, at_most integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(SELECT m.id FROM @extschema@._inbox_incoming m WHERE m.instance = line ORDER BY m.arrival
+        LIMIT at_most);
+END $$;
+
+-- Gives the first INCOMING messages their places, by default all. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, incoming bigint[] DEFAULT NULL)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
+    stored  bigint;
     message @extschema@.sequenced_message;
     verdict record;
 BEGIN
-    IF NOT @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+    incoming := coalesce(incoming, @extschema@._inbox_first_incoming(instance.id, NULL));
+    IF incoming = '{}' THEN
         RETURN instance;
     END IF;
     instance := @extschema@._inbox_open_line(declared, instance);
-    FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
-        ORDER BY m.id + 0     -- not through the primary key
-    LOOP
+    FOREACH stored IN ARRAY incoming LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
         verdict := @extschema@._inbox_decide(
-            declared, instance, message.message_type, message.idempotence_id, message.position, true);
+            declared, instance, message.message_type, message.idempotence_id, message.position);
         instance := verdict.instance;
         PERFORM @extschema@._inbox_accept(
-            declared, message, message.payload,
-            verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
+            declared, @extschema@._inbox_without_content(message), NULL, instance, verdict.place, verdict.decision,
+            verdict.reason, verdict.rejected_because, false, false);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
 
+-- Does the same for a call on one message, or returns NULL if there are more than 100. Polls settle such a backlog in
+-- parts, so that no call runs into its statement_timeout for ever.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_few(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    incoming bigint[];
+BEGIN
+    IF instance.id IS NULL OR NOT @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        RETURN instance;
+    END IF;
+    incoming := @extschema@._inbox_first_incoming(instance.id, 101);
+    RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
+END $$;
+
 -- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
--- rejects it, or NULL if another transaction has claimed it.
+-- rejects it, or NULL if another transaction has claimed it. Expects the instance to be locked, and takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
+    place   bigint := message.position;
     verdict record;
 BEGIN
-    IF message.rejected AND message.position IS NULL AND @extschema@._inbox_has_positions(declared) THEN
+    IF message.rejected AND place IS NULL AND @extschema@._inbox_has_positions(declared) THEN
         RETURN 'position_unknown';
-    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL
-        OR NOT @extschema@._inbox_is_untyped(declared))
+    ELSIF coalesce(
+        @extschema@._inbox_sequence_of(message.message_type) <> declared.name,
+        message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared))
     THEN
         RETURN 'type_undeclared';
     ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN
         RETURN NULL;
+    ELSIF declared.ordering = 'arrival' AND declared.on_failure = 'skip'
+        AND @extschema@._inbox_is_dead(message.state, message.next_attempt_at)
+    THEN
+        place := NULL;     -- the line has gone on without it
     END IF;
 
     verdict := @extschema@._inbox_decide(
-        declared, instance, message.message_type, message.idempotence_id, message.position, false);
+        declared, @extschema@._inbox_open_line(declared, instance), message.message_type, message.idempotence_id,
+        place);
     IF verdict.decision = 'rejected' THEN
         PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
         RETURN verdict.rejected_because;
-    ELSIF verdict.decision = 'buffered' THEN
-        UPDATE @extschema@.sequenced_message m
-        SET state = 'WAITING', next_attempt_at = NULL, rejected = false, rejected_because = NULL, state_changed_at = now
+    ELSIF verdict.decision = 'buffered' OR verdict.place IS DISTINCT FROM message.position THEN
+        UPDATE @extschema@.sequenced_message m SET
+            state = 'WAITING', position = verdict.place, next_attempt_at = NULL, rejected = false,
+            rejected_because = NULL, state_changed_at = now
         WHERE m.id = message.id;
-        PERFORM @extschema@._inbox_reopen(declared, instance);
-    ELSE
+        PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+    END IF;
+    IF verdict.decision = 'process' THEN
         PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], message.next_attempt_at);
     END IF;
     RETURN 'requeued';
 END $$;
 
--- Does the same without waiting for a transaction that has the message in flight.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
-RETURNS text
+-- Returns the retries of these instances that are due, in order, and at most 100 of each.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[]) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    old_timeout text;
-    outcome     text;
+    now timestamptz := clock_timestamp();
 BEGIN
-    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-    outcome := @extschema@._inbox_requeue(declared, instance, message);
-    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-    RETURN outcome;
-EXCEPTION
-    WHEN lock_not_available THEN
-        RETURN NULL;
+    RETURN ARRAY(
+        SELECT r.id FROM (SELECT DISTINCT unnest(instances)) AS i (id) CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@._inbox_retries o WHERE o.instance = i.id AND (o.next_attempt_at <= now) IS TRUE
+            ORDER BY o.position, o.id + 0 LIMIT 100) AS r);
 END $$;
 
--- Decides on everything in a locked instance that is due but not READY: incoming messages and retries.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
-RETURNS @extschema@.sequence_instance
+-- Requeues retries. Those that the sequence rejects become dead letters. Expects their instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue_all(declared @extschema@.sequence_type, retries bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
+    retry   bigint;
     message @extschema@.sequenced_message;
     outcome text;
 BEGIN
-    instance := @extschema@._inbox_settle(declared, instance);
-    IF NOT @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-        RETURN instance;
-    END IF;
-    FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED'
-          AND (m.next_attempt_at <= now) IS TRUE     -- in this form, not through the index of all due messages
-        ORDER BY m.position, m.created_at
-    LOOP
-        outcome := @extschema@._inbox_try_requeue(declared, instance, message);
+    FOREACH retry IN ARRAY retries LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
+        CONTINUE WHEN message.state IS DISTINCT FROM 'FAILED';
+        outcome := @extschema@._inbox_requeue(
+            declared, @extschema@._inbox_lock_instance(message.sequence_instance_id), message);
         IF outcome <> 'requeued' THEN
             UPDATE @extschema@.sequenced_message m
-                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
-            -- With on_failure => 'skip', it holds nothing back any more.
-            PERFORM @extschema@._inbox_message_has_passed(instance.id);
+                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome
+            WHERE m.id = retry;
+            -- It may hold nothing back any more.
+            PERFORM @extschema@._inbox_message_has_passed(message.sequence_instance_id);
         END IF;
     END LOOP;
-    RETURN CASE WHEN FOUND THEN @extschema@._inbox_lock_instance(instance.id) ELSE instance END;
 END $$;
 
--- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns
--- NULL if there is no such message. For "with_time", see _inbox_mark_processed().
+-- Does the same, but leaves out a message that another transaction has in flight. Halving finds that one with few
+-- subtransactions: above 64, every snapshot on the server gets slower.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, retries bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    half        integer := cardinality(retries) / 2;
+    old_timeout text;
+BEGIN
+    IF retries <> '{}' THEN
+        -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = ANY (retries) FOR UPDATE NOWAIT;
+        old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+        PERFORM @extschema@._inbox_requeue_all(declared, retries);
+        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    END IF;
+EXCEPTION
+    WHEN lock_not_available THEN
+        IF half > 0 THEN
+            PERFORM @extschema@._inbox_try_requeue(declared, retries[:half]);
+            PERFORM @extschema@._inbox_try_requeue(declared, retries[half + 1:]);
+        END IF;
+END $$;
+
+-- Hands out a stored message: it counts as processed when this transaction commits. Returns NULL if there is no such
+-- message. For "with_time", see _inbox_mark_processed(): a plain retry needs the time, so that a late inbox_fail()
+-- cannot bring it back. Expects the claim, and the instance to be locked. Locks the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
@@ -5002,7 +5034,8 @@ BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
         PERFORM @extschema@._inbox_mark_processed(
-            declared, message.message_type, message.idempotence_id, message.created_at, with_time);
+            declared, message.message_type, message.idempotence_id, message.created_at,
+            with_time OR instance.id IS NULL AND message.state = 'FAILED');
         PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
         PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
@@ -5023,68 +5056,42 @@ BEGIN
             'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
--- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
+-- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. "known" is the record that
+-- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea,
-    known @extschema@.sequenced_message, error text, retry_after interval, failures integer)
+    known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    stand record;
+    stand record := @extschema@._inbox_place_failure(declared, instance, message, known);
 BEGIN
-    message.next_attempt_at := clock_timestamp() + retry_after;
-    stand := @extschema@._inbox_place_failure(declared, instance, message, known);
+    message.state := 'FAILED';
     message.sequence_instance_id := instance.id;
     message.position := stand.place;
     message.rejected_because := stand.rejected_because;
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
-    message.attempts := failures;
-    message.last_error := error;
-    PERFORM @extschema@._inbox_store_failure(message, payload);
+    PERFORM @extschema@._inbox_store_message(message, payload);
     IF instance.id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    -- It has failed in another context before.
     IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
+        -- It has failed in another context before.
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
-    PERFORM @extschema@._inbox_count(
-        CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
-END $$;
-
--- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
--- is already processed or skipped, or if another instance has accepted it since.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    error text, retry_after interval)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    type   text := message.message_type;
-    key    text := message.idempotence_id;
-    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
-    is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
-    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
-    claim  record;
-BEGIN
-    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
-        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
-    IF claim.is_deleted THEN
-        PERFORM @extschema@._inbox_write_failure(
-            declared, instance, message, payload, known, error, retry_after,
-            coalesce(known.attempts, claim.failures, 0) + 1);
-    ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
-        PERFORM @extschema@._inbox_raise_processed_here(key);
+    IF message.errors IS NOT NULL THEN
+        PERFORM @extschema@._inbox_count(
+            CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
     END IF;
-    RETURN claim.is_deleted;
 END $$;
 
 -- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
--- plain consumer.
+-- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
+    stored bigint, needs_all boolean DEFAULT true,
+    OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
     OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -5093,13 +5100,141 @@ BEGIN
     END IF;
     LOOP
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        -- It has not moved while this waited for the lock.
-        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved during the wait
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
-        instance := @extschema@._inbox_settle(declared, instance);
+        instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
+            CASE WHEN needs_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
     END LOOP;
     message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
+END $$;
+-- The admission of a new message with a context: its locks, its claim, and the decision of its ordering.
+
+-- Does _inbox_arrival_claim() for a message that may replace its own failure, for which it needs the lock of that
+-- line. Locks of instances come before claims: if a failure has started a line while this waited for the claim, the
+-- inner block gives the claim back, and this begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
+    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text)
+RETURNS record
+LANGUAGE plpgsql AS $$
+DECLARE
+    line record;
+BEGIN
+    LOOP
+        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        BEGIN
+            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key);
+            EXIT WHEN line.new_line IS NOT TRUE;
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+    RETURN line;
+END $$;
+
+-- Locks the context of a message, unless the caller passes its locked "instance", takes the claim, and decides. Returns
+-- what _inbox_decide() returns, or the decision duplicate, or incoming if the message can only get its place later.
+-- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
+-- "is_stored" says whether the message may have a record, and afterwards whether it has one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    INOUT place bigint,
+    will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    line    record;
+    lock    record;
+    known   @extschema@.sequenced_message;
+    verdict record;
+BEGIN
+    decision := 'duplicate';
+    IF declared.ordering <> 'arrival' THEN
+        IF is_stored AND @extschema@._inbox_has_line(declared) THEN
+            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        END IF;
+        instance := CASE
+            WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
+            ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
+        END;
+        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
+        IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance.id,
+            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
+        THEN
+            RETURN;
+        END IF;
+        is_stored := @extschema@._inbox_is_stored(type, key);
+    ELSE
+        IF is_stored THEN
+            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key);
+        ELSE
+            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key);
+        END IF;
+        IF NOT line.is_claimed THEN
+            RETURN;
+        END IF;
+        instance := line.instance;
+        is_stored := line.is_stored;
+        decision := 'incoming';
+        reason := 'waits for an earlier message of its context';
+        IF line.new_line THEN     -- whoever has locked it may be waiting for this claim
+            lock := @extschema@._inbox_try_lock_context(declared, context);
+            instance := lock.instance;
+            IF lock.is_busy THEN
+                RETURN;
+            END IF;
+        END IF;
+        IF is_stored THEN
+            instance := @extschema@._inbox_settle(declared, instance);
+            known := @extschema@._inbox_find_message(type, key, false);
+            place := CASE WHEN known.sequence_instance_id = instance.id THEN known.position END;
+        ELSIF instance.id IS NOT NULL THEN
+            line.instance := @extschema@._inbox_settle_few(declared, instance);
+            IF (line.instance).id IS NULL THEN
+                RETURN;
+            END IF;
+            instance := line.instance;
+        END IF;
+        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
+    END IF;
+    instance := verdict.instance;
+    place := verdict.place;
+    decision := verdict.decision;
+    reason := verdict.reason;
+    rejected_because := verdict.rejected_because;
+END $$;
+
+-- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(
+        message.message_type, message.idempotence_id, false);
+    first_context text;
+    here          @extschema@.sequence_instance;
+BEGIN
+    stored := known.id;
+    instance := known.sequence_instance_id;
+    IF declared.ordering = 'arrival' THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
+        released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
+        RETURN;
+    END IF;
+    instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
+    IF first_context IS DISTINCT FROM context THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
+        instance := coalesce(instance, here.id);
+        IF declared.ordering = 'position' THEN
+            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
+        END IF;
+        reason := coalesce('the message was received in context "' || first_context || '"', reason);
+    END IF;
+    released := @extschema@._inbox_stores(instance, 'READY');
 END $$;
 -- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
 -- others to the code for single messages, and has the same result as that would have.
@@ -5139,7 +5274,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    needs_all boolean := @extschema@._inbox_always_has_instance(declared);
+    needs_all boolean := declared.ordering <> 'arrival';
     instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
@@ -5180,26 +5315,29 @@ BEGIN
     RETURN instances;
 END $$;
 
--- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
--- message that was processed in it. Those that are not complete are open afterwards.
+-- Updates each instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
+-- message that was processed in it. A line that is not complete is open afterwards. Expects them to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
     declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
-DECLARE
-    expiry timestamptz := @extschema@._inbox_instance_expiry(declared);
 BEGIN
     IF complete <> '{}' THEN
         PERFORM @extschema@._inbox_close_instances(complete, @extschema@._inbox_closed_retention(declared));
-        touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
+        IF NOT @extschema@._inbox_has_positions(declared) THEN
+            touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
+        END IF;
     END IF;
-    UPDATE @extschema@.sequence_instance i SET
-        next_position = CASE
+    IF declared.ordering = 'arrival' THEN
+        UPDATE @extschema@.sequence_instance i
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = 'infinity'
+        WHERE i.id = ANY (touched);
+    ELSE
+        UPDATE @extschema@.sequence_instance i SET next_position = CASE
             WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id))
-        END,
-        state = 'OPEN', closed_at = NULL, closed_by_operator = false,
-        retain_until = CASE i.state WHEN 'OPEN' THEN i.retain_until ELSE expiry END
-    WHERE i.id = ANY (touched);
+        END
+        WHERE i.id = ANY (touched);
+    END IF;
 END $$;
 
 -- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
@@ -5218,8 +5356,9 @@ BEGIN
         WHERE (SELECT true FROM @extschema@.sequenced_message m
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
            OR instances[n] IS NULL AND contexts[n] IS NOT NULL
-              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i
-                  WHERE i.name = declared.name AND i.context_id = contexts[n]))
+              AND (SELECT i.state = 'OPEN'
+                  OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
+                   FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
     THEN
         RAISE SQLSTATE 'IB001';
     END IF;
@@ -5229,44 +5368,51 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next
--- positions. Returns those messages and their records, the "successors" that they release with their instances, and the
--- instances that they leave "complete". It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort
--- before WAITING, so any such message breaks the match. Positions are consecutive if each one is the same "shift" away
--- from its rank.
+-- Finds the contexts whose messages "ns" are a run: the only READY message, and the waiting ones that follow it. With
+-- position ordering, they must have the next positions. Returns those messages and their records, the "successors"
+-- that they release with their instances, and the lines that they leave "complete".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
-    instances bigint[], types text[], keys text[], INOUT ns integer[],
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
         SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
-            i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
-            CASE
-                WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position
-                    THEN line.ids[c.length + 1]
+            i.next_position IS NULL AND cardinality(line.ids) = c.length AND NOT i.has_incoming AS is_complete,
+            CASE WHEN (line.places[c.length + 1] - c.length <> i.next_position) IS NOT TRUE
+                THEN line.ids[c.length + 1]
             END AS successor
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
         CROSS JOIN LATERAL (
-            SELECT o.next_position FROM @extschema@.sequence_instance o
-            WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
+            SELECT l.next_position, false AS has_incoming FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_undecided
+                AND (l.next_position IS NULL OR (l.last_skipped >= l.next_position) IS NOT TRUE)) IS TRUE
+            UNION ALL
+            SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND coalesce(
+                greatest(0, l.last_failed, l.last_skipped) < l.next_position,
+                declared.on_failure = 'skip' OR l.last_failed IS NULL)) IS TRUE
+            LIMIT 1) AS i
         CROSS JOIN LATERAL (
-            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, bool_and((
-                m.state = CASE m.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END
-                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]]
-                    AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
-                min(m.position - m.rank) AS least_shift,
-                max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
+            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
+                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
+                count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
-                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id,
-                    row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
-                FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = c.instance
-                  AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
-                ORDER BY o.state, o.position LIMIT c.length + 1) AS m) AS line
-        WHERE line.matches AND line.least_shift = line.greatest_shift AND line.places[c.length] > 0
-          AND line.places[1] = coalesce(i.next_position, line.places[1]))
-    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o), array_agg(r.successor),
+                (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
+                    FROM @extschema@.sequenced_message o
+                 WHERE o.sequence_instance_id = c.instance AND o.state = 'READY' LIMIT 2)
+                UNION ALL
+                (SELECT o.id, o.position, o.message_type, o.idempotence_id,
+                     1 + row_number() OVER (ORDER BY o.position ROWS CURRENT ROW)
+                 FROM @extschema@.sequenced_message o
+                 WHERE o.sequence_instance_id = c.instance AND o.state = 'WAITING' LIMIT c.length)
+                ORDER BY rank) AS m) AS line
+        WHERE line.matches = c.length AND line.ready = 1 AND line.places[1] > 0
+          AND (line.places[2] <= line.places[1]) IS NOT TRUE
+          AND (i.next_position IS NULL
+              OR line.places[1] = i.next_position AND line.places[c.length] - c.length = i.next_position - 1))
+    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o),
+        array_agg(r.successor) FILTER (WHERE r.successor IS NOT NULL),
         array_agg(r.instance) FILTER (WHERE r.successor IS NOT NULL), array_agg(r.instance) FILTER (WHERE r.is_complete)
     INTO ns, records, successors, released, complete
     FROM run r;
@@ -5294,21 +5440,21 @@ BEGIN
     END LOOP;
 END $$;
 
--- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has
--- taken.
+-- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
+-- taken. Expects the instances to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
 RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    records bigint[];
-    runs    record;
-    passed  bigint[];
+    records  bigint[];
+    runs     record;
+    passed   bigint[];
+    instance bigint;
 BEGIN
     IF declared.name IS NULL THEN
-        -- The record of a failed message must not be locked before its claim, and one that this waited for may have
-        -- failed.
-        SELECT coalesce(array_agg(n), '{}'), array_agg(m.id) INTO ns, records
+        -- A failed message's record must not be locked before its claim, and one that this waited for may have failed.
+        SELECT array_agg(n), array_agg(m.id) INTO ns, records
         FROM unnest(ns) AS n
         CROSS JOIN LATERAL (
             SELECT o.id FROM @extschema@.sequenced_message o
@@ -5316,16 +5462,22 @@ BEGIN
               AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
             FOR UPDATE SKIP LOCKED) AS m;
         PERFORM @extschema@._inbox_hand_out_records(declared, records);
-        RETURN ns;
-    ELSIF NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
-        RETURN '{}';
+    ELSIF declared.ordering = 'conditions' THEN
+        SELECT r.* INTO ns, records FROM @extschema@._inbox_conditions_runs(declared, instances, types, keys, ns) AS r;
+        PERFORM @extschema@._inbox_hand_out_records(declared, records);
+        FOREACH instance IN ARRAY ARRAY(SELECT DISTINCT instances[n] FROM unnest(ns) AS n) LOOP
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance));
+        END LOOP;
+    ELSE
+        runs := @extschema@._inbox_find_runs(declared, instances, types, keys, ns);
+        ns := runs.ns;
+        passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
+        PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
+        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
+        PERFORM @extschema@._inbox_update_instances(
+            declared, passed, passed, runs.complete || @extschema@._inbox_completed_by_batch(declared, passed));
     END IF;
-    runs := @extschema@._inbox_find_runs(instances, types, keys, ns);
-    passed := ARRAY(SELECT instances[n] FROM unnest(runs.ns) AS n);
-    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
-    PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
-    PERFORM @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
-    RETURN runs.ns;
+    RETURN coalesce(ns, '{}');
 END $$;
 
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.
@@ -5336,7 +5488,7 @@ RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now  timestamptz := clock_timestamp();
-    due  timestamptz := now - @extschema@._inbox_backdating();
+    due  timestamptz := CASE WHEN declared.ordering IS DISTINCT FROM 'conditions' THEN now END;     -- of a sure head
     used record;
 BEGIN
     IF 'PROCESSED' <> ANY (states) THEN
@@ -5357,32 +5509,16 @@ BEGIN
             declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
         PERFORM @extschema@._inbox_notify(used.ready);
     END IF;
+    IF due IS NULL AND used.ready IS NOT NULL THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY(SELECT DISTINCT unnest(used.ready)));
+    END IF;
 END $$;
 -- Housekeeping of instances and stored messages.
 -- Access: operator.
 
--- Deletes the expired dead letters of plain consumers. Returns their number.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    failed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
-    removed       bigint;
-BEGIN
-    -- The index can answer the first line.
-    DELETE FROM @extschema@.sequenced_message m
-    WHERE m.id = ANY (ARRAY(
-        SELECT o.id FROM @extschema@.sequenced_message o
-        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL
-          AND o.created_at < failed_before
-          AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
-        LIMIT batch_size
-        FOR UPDATE SKIP LOCKED));
-    GET DIAGNOSTICS removed = ROW_COUNT;
-    RETURN removed;
-END $$;
-
--- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing
--- back, and the error texts of skipped messages, which can contain personal data. Returns the number of changes.
+-- Deletes the expired dead letters of plain consumers. The instance of a stream may never be deleted, so its old
+-- messages expire one by one, too: dead letters that hold nothing back, and the error texts of skipped messages, which
+-- can contain personal data. Returns the number of changes. Locks only records, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5391,18 +5527,20 @@ DECLARE
 BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
-        -- With the next line, the predicate of the index.
-        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)
-          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL
+        WHERE m.state_changed_at < ended_before
+          AND isfinite(m.state_changed_at)     -- with the next two lines, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at)
               OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
-          AND (m.state = 'SKIPPED' OR (
-              SELECT m.position < i.next_position
-                  OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
-                  SELECT FROM @extschema@.sequenced_message w
-                  WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+          AND (m.state = 'SKIPPED' OR m.sequence_instance_id IS NULL OR (
+              SELECT CASE s.ordering
+                  WHEN 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
+                  ELSE m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken'
+                      OR NOT EXISTS (
+                          SELECT FROM @extschema@.sequenced_message w
+                          WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              END
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position'
-                AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
@@ -5434,9 +5572,8 @@ BEGIN
               WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY', 'INCOMING')
-                      OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+              WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED'
+                AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state_changed_at > failed_before))
         LIMIT batch_size);
 END $$;
 
@@ -5490,6 +5627,7 @@ BEGIN
         JOIN @extschema@.sequence_instance i ON i.name = s.name
         WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
           AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+          AND (SELECT true FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = s.name) IS NULL
         LIMIT batch_size
         FOR UPDATE OF i SKIP LOCKED
     LOOP
@@ -5528,9 +5666,8 @@ BEGIN
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
-        @extschema@._inbox_remove_leftovers(batch_size))
-        >= batch_size OR more;
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
+        OR more;
 END $$;
 -- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
 --
@@ -5581,28 +5718,31 @@ LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4se
 CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
 LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, payload_text text) RETURNS boolean
+LANGUAGE sql STABLE
+RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
+    OR payload_text IS DISTINCT FROM @extschema@._inbox_no_payload_text();
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_payload() RETURNS void
+LANGUAGE sql AS $$
+SELECT @extschema@._inbox_raise_invalid(
+    'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
+    'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.') $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
-    encoded bytea;
+    encoded bytea := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
 BEGIN
-    IF payload_text IS NULL THEN
-        RETURN bytes;
-    END IF;
-    encoded := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
-    IF payload = @extschema@._inbox_no_payload() AND payload_text = @extschema@._inbox_no_payload_text() THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            'the payload is missing',
-            'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
-            'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.');
-    ELSIF bytes <> encoded THEN
+    IF bytes <> encoded THEN
         PERFORM @extschema@._inbox_raise_invalid(
             'payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
     END IF;
     RETURN coalesce(bytes, encoded);
 END $$;
 
+-- Locks the declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -5610,8 +5750,7 @@ BEGIN
     THEN
         PERFORM @extschema@._inbox_check_consumer(consumer);
     END IF;
-    PERFORM @extschema@._inbox_lock_declarations();
-    RETURN @extschema@._inbox_declaration(consumer);
+    RETURN CASE WHEN @extschema@._inbox_lock_declarations() THEN @extschema@._inbox_declaration(consumer) END;
 END $$;
 
 -- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
@@ -5619,78 +5758,54 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consu
 RETURNS text
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
 
+-- "is_tombstone" is NULL if the payload was omitted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
-    declared @extschema@.sequence_type, consumer text, key text, context text, payload bytea, type text, place bigint,
+    declared @extschema@.sequence_type, consumer text, key text, context text, is_tombstone boolean, type text,
+    place bigint,
     message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
-    message @extschema@.sequenced_message := @extschema@._inbox_new_message(
-        @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type), key,
-        CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END, message_key,
-        headers);
+    message @extschema@.sequenced_message;
 BEGIN
+    message.message_type := @extschema@._inbox_key_type(
+        @extschema@._inbox_is_untyped(declared), consumer, context, type);
+    message.idempotence_id := key;
+    message.position := CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END;
+    message.message_key := message_key;
+    message.headers := headers;
     message.label := type;
-    message.is_tombstone := payload IS NULL;
+    message.is_tombstone := is_tombstone;
     RETURN message;
 END $$;
 
 -- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has
--- with or without a context, or had under an earlier declaration.
+-- with or without a context, or had under an earlier declaration, if it "has_former" types.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
-    declared @extschema@.sequence_type, consumer text, context text, type text)
+    declared @extschema@.sequence_type, consumer text, context text, type text, has_former boolean)
 RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    own        text := CASE
+    is_untyped  boolean := @extschema@._inbox_is_untyped(declared);
+    own         text := CASE
         WHEN context IS NULL THEN consumer
         ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type))
     END;
-    former     record;
-    others     text[];
+    was_untyped boolean;
+    had_type    boolean;
+    others      text[];
 BEGIN
-    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = type AND type <> consumer) AS had_type
-    INTO former
-    FROM @extschema@.sequence_former_type f
-    WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
-    IF is_untyped OR former.was_untyped THEN
-        others := ARRAY[consumer, @extschema@._inbox_stream_name(consumer)];
+    IF has_former THEN
+        SELECT bool_or(f.for_all_types), bool_or(f.message_type = type AND type <> consumer) INTO was_untyped, had_type
+        FROM @extschema@.sequence_former_type f WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
     END IF;
-    IF former.had_type AND @extschema@._inbox_sequence_of(type) IS NULL THEN
+    IF is_untyped OR was_untyped THEN
+        others := @extschema@._inbox_names_of(consumer);
+    END IF;
+    IF had_type IS TRUE AND @extschema@._inbox_sequence_of(type) IS NULL THEN
         others := others || @extschema@._inbox_stream_name(type);
     END IF;
     RETURN own || array_remove(others, own);
-END $$;
-
--- Returns the stored message that decides about a delivery. One that inbox_fail() stored without a payload does not: it
--- needs the resend.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(consumer text, claim_names text[], key text) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    name   text;
-    absent text;
-    stored bigint;
-BEGIN
-    FOREACH name IN ARRAY claim_names LOOP
-        -- The usual case, and much cheaper.
-        IF @extschema@._inbox_type_of(name) = absent
-            OR NOT @extschema@._inbox_is_stored(@extschema@._inbox_type_of(name), key)
-        THEN
-            absent := @extschema@._inbox_type_of(name);
-            CONTINUE;
-        END IF;
-        SELECT m.id INTO stored
-        FROM @extschema@.sequenced_message m
-        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
-          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
-          AND consumer = coalesce(
-              (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
-          AND NOT (name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0 AND m.payload IS NULL
-              AND NOT m.is_tombstone);
-        EXIT WHEN FOUND;
-    END LOOP;
-    RETURN stored;
 END $$;
 
 -- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
@@ -5711,106 +5826,197 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
 
--- Raises an error if the key of a message belongs to a different one. Otherwise, returns whether it is certainly a
--- duplicate. Only a position can show that a claim belongs to a different message. Without one, the claim is looked up
--- if the caller "wants_answer".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, wants_answer boolean)
-RETURNS boolean
+-- Returns the stored copy of a delivery. One that inbox_fail() stored without a payload does not count: it needs the
+-- resend. A dead letter that was invalid, or rejected for its position or type, "yields" to a valid delivery.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
+    consumer text, claim_names text[], key text, has_payload boolean,
+    OUT stored bigint, OUT name text, OUT is_dead boolean, OUT yields boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        SELECT m.id, @extschema@._inbox_is_dead(m.state, m.next_attempt_at),
+            m.rejected_because <> 'instance_ended' OR m.invalid IS NOT NULL AND m.forgiven_attempts = 0
+        INTO stored, is_dead, yields
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
+          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
+          AND consumer = coalesce(
+              (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
+          AND NOT (has_payload AND name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0
+              AND m.payload IS NULL AND NOT m.is_tombstone);
+        EXIT WHEN FOUND;
+    END LOOP;
+    yields := (yields AND is_dead AND has_payload AND name IN (claim_names[1], consumer)
+        AND NOT @extschema@._inbox_is_substitute_id(key)) IS TRUE;
+END $$;
+
+-- Notes in the errors of a dead letter that a resend with another payload was dropped. Locks the record if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_resend(stored bigint, new_payload bytea) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    other text;
+    entry jsonb := @extschema@._inbox_error_entry(
+        format('a resend with a different payload was dropped (SHA-256 %s...)',
+        left(encode(sha256(coalesce(new_payload, '')), 'hex'), 8)));
 BEGIN
+    UPDATE @extschema@.sequenced_message m SET errors = (entry || m.errors) - 10
+    WHERE m.id = (
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.id = stored AND o.payload IS DISTINCT FROM new_payload
+          AND o.errors #> '{0,error}' IS DISTINCT FROM entry #> '{0,error}'
+        FOR UPDATE SKIP LOCKED);
+END $$;
+
+-- Reads all that an ordinary delivery needs in one statement, so that the other lookups only run if they can succeed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_survey(
+    name text, type text, key text,
+    OUT is_paused boolean, OUT has_former boolean, OUT owner text, OUT is_stored boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name),
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f WHERE f.sequence_name = name),
+        (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type),
+        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
+    INTO is_paused, has_former, owner, is_stored;
+END $$;
+
+-- Raises an error if a delivery is invalid. Unless the caller "keeps" it: then "problem" is the message of the error,
+-- and "has_key" says whether it can be stored in its context. One that was kept before is "stored", or not "is_new".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_validate(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea,
+    is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
+    OUT problem text, OUT has_key boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    other      text;
+    substitute text;
+BEGIN
+    has_key := false;
+    PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id);
+    PERFORM @extschema@._inbox_check_text('context', context, 1024) WHERE context IS NOT NULL;
     SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
     FROM @extschema@.sequenced_message m
     WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id
-      AND m.sequence_instance_id IS NOT NULL;
+      AND m.sequence_instance_id IS NOT NULL AND context IS NOT NULL;
     IF other <> declared.name THEN
         PERFORM @extschema@._inbox_raise_invalid(
             format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
             'A message type belongs to one sequence at most.',
             'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT (wants_answer OR @extschema@._inbox_has_positions(declared))
-        OR NOT @extschema@._inbox_is_claimed(declared, message.message_type, message.idempotence_id)
-    THEN
-        RETURN false;
-    ELSIF message.position >= 1 THEN
+    ELSIF NOT is_bound THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('messages of two types have the id "%s"', @extschema@._inbox_shorten(message.idempotence_id)),
+            'Without a context, the type is not part of the key.', 'Pass a context, or use ids that are unique.');
+    ELSIF NOT is_new AND message.position >= 1 THEN     -- only a position shows that the claim is of another message
         PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
     END IF;
-    RETURN true;
+    has_key := true;
+    IF is_new AND NOT is_declared THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
+    ELSIF is_new AND context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, message.position);
+    END IF;
+    IF is_new AND (keeps OR stored IS NOT NULL) THEN
+        PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
+    END IF;
+    stored := NULL;
+EXCEPTION
+    WHEN data_exception OR undefined_object THEN
+        substitute := @extschema@._inbox_substitute_id(context, message, payload);
+        stored := coalesce(
+            stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
+        is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
+        IF is_new AND NOT keeps THEN
+            RAISE;
+        END IF;
+        problem := SQLERRM;
 END $$;
 
--- Looks a delivery up, and validates it if it is not stored. A wrong configuration always raises an error. An invalid
--- message does so unless the "intent" is 'fail': then "problem" says what is wrong, and "has_key" whether it can be
--- stored in its context.
+-- Looks a delivery up, and validates it unless a "stored" copy decides about it. "intent" is 'take', 'put' or 'fail',
+-- and the next three arguments are from _inbox_survey(). A wrong configuration always raises an error. For the last
+-- two results, see _inbox_validate(). Expects the declarations to be locked, and takes the gate of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, intent text,
+    has_former boolean, owner text, is_stored boolean,
     OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
+    key         text := message.idempotence_id;
+    has_payload boolean := message.is_tombstone IS NOT NULL;
+    is_valid    boolean := (@extschema@._inbox_is_valid_key(message.message_type, key)
+        AND @extschema@._inbox_is_valid_key(consumer, coalesce(context, consumer))) IS TRUE;
+    is_bound    boolean := true;
     is_declared boolean;
-    substitute  text;
+    copy        record;
+    verdict     record;
 BEGIN
-    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label);
-    stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
-    -- An operator has retried it.
-    IF stored IS NULL AND @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN
-        claim_names := claim_names[1] || array_remove(ARRAY[consumer], claim_names[1]);
-        stored := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id);
+    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former);
+    IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
+        claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
+    ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL
+        AND @extschema@._inbox_is_untyped(declared) IS FALSE
+    THEN
+        is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
+            OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
     END IF;
-    is_new := stored IS NULL;
-    IF NOT is_new THEN
-        RETURN;
-    ELSIF context IS NOT NULL AND declared.name IS NULL THEN
+    IF is_bound AND (is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)) THEN
+        copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, has_payload);
+        stored := copy.stored;
+        is_new := false;
+        IF copy.is_dead AND has_payload AND NOT copy.yields THEN
+            PERFORM @extschema@._inbox_note_resend(stored, payload);
+        END IF;
+        IF stored IS NOT NULL AND NOT copy.yields THEN
+            RETURN;
+        END IF;
+    END IF;
+    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
     END IF;
-    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
+    is_declared := context IS NULL OR coalesce(owner = consumer, @extschema@._inbox_is_untyped(declared), false)
+        OR @extschema@._inbox_check_type(consumer, message.message_type);
 
-    BEGIN
-        has_key := false;
-        IF @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE
-            OR NOT @extschema@._inbox_is_valid_key(consumer, context)
-        THEN
-            PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id);
-            PERFORM @extschema@._inbox_check_text('context', context, 1024);
-        END IF;
-        is_new := context IS NULL
-            OR NOT @extschema@._inbox_check_duplicate(declared, context, message, intent <> 'take' OR NOT is_declared);
-        has_key := true;
-        IF is_new AND NOT is_declared THEN
-            PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
-        ELSIF is_new AND context IS NOT NULL THEN
-            message.position := @extschema@._inbox_given_position(declared, message.position);
-        END IF;
-        IF is_new AND intent = 'fail' THEN
-            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
-        END IF;
-    EXCEPTION
-        WHEN data_exception OR undefined_object THEN
-            substitute := @extschema@._inbox_substitute_id(context, message, payload);
-            stored := @extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute);
-            is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
-            IF is_new AND intent <> 'fail' THEN
-                RAISE;
-            END IF;
-            problem := SQLERRM;
-    END;
+    -- A duplicate needs neither a lock nor a payload. But a healthy line has no lock, so there the claim can tell.
+    is_new := true;
+    IF is_valid AND NOT has_payload THEN
+        is_new := NOT @extschema@._inbox_is_claimed_as(claim_names, key);
+    ELSIF is_valid AND context IS NOT NULL AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared)
+    THEN
+        is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
+    END IF;
+    IF is_new AND NOT has_payload THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
+    ELSIF NOT (is_valid AND is_bound AND is_declared) OR is_stored OR stored IS NOT NULL
+        OR context IS NOT NULL AND @extschema@._inbox_has_positions(declared)
+            AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE
+        OR intent = 'fail' AND @extschema@._inbox_size(payload, message.message_key, message.headers) > 1048576
+    THEN
+        verdict := @extschema@._inbox_validate(
+            declared, consumer, context, message, payload, is_declared, is_bound, intent = 'fail', stored, is_new);
+        stored := verdict.stored;
+        is_new := verdict.is_new;
+        problem := verdict.problem;
+        has_key := verdict.has_key;
+    END IF;
 END $$;
+-- Claiming a delivery that delivery.sql has screened: a new message, or a stored one. All functions expect the
+-- declarations to be locked.
 
 -- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
--- index sees it. The probe is rolled back, so its instance need not exist.
+-- index sees it. The probe for a stream is rolled back, so its instance need not exist.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
+        IF NOT @extschema@._inbox_is_stream_name(name) THEN
+            PERFORM @extschema@._inbox_probe_record(name, key, NULL);
+            CONTINUE;
+        END IF;
         BEGIN
-            INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-            VALUES (@extschema@._inbox_type_of(name), key, CASE
-                WHEN @extschema@._inbox_is_stream_name(name) THEN -1 END, 'FAILED')
-            ON CONFLICT DO NOTHING;
+            PERFORM @extschema@._inbox_probe_record(@extschema@._inbox_type_of(name), key, -1);
             RAISE foreign_key_violation;
         EXCEPTION
             WHEN foreign_key_violation THEN NULL;
@@ -5818,104 +6024,153 @@ BEGIN
     END LOOP;
 END $$;
 
--- The caller has just claimed a message. Gives the claim back and returns false if the message has another claim, or if
--- another transaction has stored it while the caller waited. "home" is NULL for a message without a context.
+-- Expects the claim of a new message. Gives it back and returns false if the message has another claim, or a stored
+-- copy that the caller may not "replace". "is_stored" says whether it had a record of its own type once it was claimed.
+-- "home" is NULL for a message without a context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
-    home @extschema@.sequence_type, consumer text, claim_names text[], key text)
+    home @extschema@.sequence_type, consumer text, claim_names text[], key text, is_stored boolean, replaces boolean)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
+DECLARE
+    is_new boolean := NOT @extschema@._inbox_is_claimed_as(claim_names[2:], key);
+    copy   record;
 BEGIN
-    IF @extschema@._inbox_is_claimed_as(claim_names[2:], key)
-        OR @extschema@._inbox_stored_copy(consumer, claim_names, key) IS NOT NULL
+    -- The plain name of an untyped stream is the only other one that has the same type, and for which nothing waited.
+    IF is_new AND (is_stored
+        OR claim_names[2:] <> '{}' AND claim_names <> ARRAY[@extschema@._inbox_stream_name(consumer), consumer])
     THEN
+        copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, true);
+        is_new := copy.stored IS NULL OR copy.yields AND replaces;
+        IF is_new AND copy.yields AND copy.name <> claim_names[1] THEN     -- its context was invalid
+            DELETE FROM @extschema@.sequenced_message m
+            WHERE m.id = copy.stored AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at);
+            is_new := FOUND;
+        END IF;
+    END IF;
+    IF NOT is_new THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
-        RETURN false;
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
         PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
     END IF;
-    RETURN true;
+    RETURN is_new;
 END $$;
 
--- Claims a new message without deciding on its order. Returns false for a duplicate.
+-- Takes the claim of a new message without deciding on its order. "is_stored": it has a record that the caller must
+-- replace.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
-    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text)
-RETURNS boolean
+    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text, replaces boolean,
+    OUT is_claimed boolean, OUT is_stored boolean)
 LANGUAGE plpgsql AS $$
+DECLARE
+    type text := @extschema@._inbox_type_of(claim_names[1]);
 BEGIN
-    RETURN @extschema@._inbox_insert_claim(home, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
-        AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key);
+    is_claimed := @extschema@._inbox_insert_claim(home, type, key, instance, 'stored');
+    is_stored := is_claimed AND @extschema@._inbox_is_stored(type, key);
+    is_claimed := is_claimed
+        AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
 END $$;
 
--- Claims a new message with a context, and stores it if it has to wait. Returns the decision. If that is process,
--- "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail' leaves it to
--- the caller.
+-- Locks the context of a new message, takes its claim, and stores it if it has to wait. Returns the decision. If that
+-- is process, "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail'
+-- leaves it to the caller.
+--
+-- A put does not wait for a running handler. It stores the message as INCOMING, and the next transaction that has the
+-- lock gives it its place. Only a message that "is_stored" waits, because it already has a place.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[], intent text)
+    claim_names text[],
+    is_stored boolean, intent text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
+    key      text := message.idempotence_id;
     instance @extschema@.sequence_instance;
+    lock     record;
     verdict  record;
 BEGIN
-    IF intent <> 'take' THEN
-        instance := @extschema@._inbox_open_line(
-            declared, @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context)));
+    IF intent = 'put' AND NOT is_stored THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        instance := lock.instance;
+        IF lock.is_busy THEN
+            IF NOT (@extschema@._inbox_claim_delivery(
+                declared, instance.id, declared.name, claim_names, key, false)).is_claimed
+            THEN
+                RETURN 'duplicate';
+            END IF;
+            message.sequence_instance_id := instance.id;
+            message.state := 'INCOMING';
+            PERFORM @extschema@._inbox_store_message(message, payload);
+            RETURN 'buffered';
+        END IF;
+    ELSIF intent <> 'take' THEN
+        instance := @extschema@._inbox_lock_context(declared, context);
+    END IF;
+    IF instance.id IS NOT NULL THEN
+        instance := @extschema@._inbox_open_line(declared, instance);
     END IF;
     verdict := @extschema@._inbox_admit(
-        declared, context, message.message_type, message.idempotence_id, message.position, intent = 'take');
-    IF verdict.decision = 'duplicate'
-        OR NOT @extschema@._inbox_confirm_claim(declared, declared.name, claim_names, message.idempotence_id)
+        declared, instance, context, message.message_type, key, message.position, intent = 'take', is_stored);
+    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
+        declared, declared.name, claim_names, key, verdict.is_stored, is_stored AND verdict.decision <> 'rejected')
     THEN
-        IF verdict.decision = 'duplicate' AND intent <> 'fail' THEN
+        IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
             PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);  -- raises an error if it is none
         END IF;
-        PERFORM @extschema@._inbox_release_successors(declared, instance);     -- closes a line that stays empty
+        -- Closes an empty line.
+        PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
         RETURN 'duplicate';
-    ELSIF intent <> 'fail' OR verdict.decision <> 'process' THEN
-        PERFORM @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-            verdict.rejected_because, intent = 'take');
+    ELSIF verdict.decision = 'incoming' AND verdict.is_stored THEN     -- waiting for its line could deadlock
+        RAISE serialization_failure USING
+            MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
+    ELSIF intent = 'fail' AND verdict.decision = 'process' THEN
+        RETURN 'process';
     END IF;
-    RETURN verdict.decision;
+    lock := @extschema@._inbox_accept(
+        declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
+        verdict.rejected_because, verdict.is_stored, intent = 'take');
+    RETURN replace(verdict.decision, 'incoming', 'buffered');
 END $$;
 
--- Claims a stored message if it is of this context, due, and first in line. Also returns what _inbox_open_message()
--- returns.
+-- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
+-- else its record. Also returns what _inbox_open_message() returns.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text,
     OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
     OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
-    opened record := @extschema@._inbox_open_message(stored);
-    head   bigint;
+    opened  record := @extschema@._inbox_open_message(stored, false);
+    retries bigint[];
+    head    record;
 BEGIN
     declared := opened.declared;
     instance := opened.instance;
     message := opened.message;
     is_claimed := false;
-    IF (message.next_attempt_at <= clock_timestamp()) IS NOT TRUE
+    IF (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS NOT TRUE
         OR coalesce(instance.context_id, message.invalid ->> 'context') IS DISTINCT FROM context
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
-        IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-            instance := @extschema@._inbox_catch_up(declared, instance);
+        retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
+        IF retries = ARRAY[stored] THEN
+            PERFORM @extschema@._inbox_requeue_all(declared, retries);
+        ELSE
+            PERFORM @extschema@._inbox_try_requeue(declared, retries);
         END IF;
-        SELECT l.head INTO head FROM @extschema@._inbox_line l WHERE l.id = instance.id;
-        is_claimed := head IS NOT DISTINCT FROM stored;
+        instance := CASE retries WHEN '{}' THEN instance ELSE @extschema@._inbox_lock_instance(instance.id) END;
+        SELECT m.id, m.leased_until INTO head
+        FROM @extschema@.sequenced_message m
+        WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
+        is_claimed := head.id IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
-        IF NOT is_claimed AND message.leased_until IS NOT NULL
-            AND (message.leased_alone
-                OR (SELECT m.leased_until FROM @extschema@.sequenced_message m WHERE m.id = head) IS NULL)
-        THEN
-            PERFORM @extschema@._inbox_clear_leases(instance.id);
+        IF NOT is_claimed AND message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
+            PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
         -- It may have failed again while this waited for the claim.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        is_claimed := (message.next_attempt_at <= clock_timestamp()) IS TRUE;
+        is_claimed := (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS TRUE;
         IF NOT is_claimed THEN
             PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
         END IF;
@@ -5923,66 +6178,92 @@ BEGIN
 END $$;
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
--- Counts decisions as inbox_claim() and inbox_receive() do.
+-- Counts decisions as inbox_claim() and inbox_receive() do. Returns the decision.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
-RETURNS void
+RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM @extschema@._inbox_count_many(CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE
-        WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
-        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate'
-            ELSE 'claimed' END, messages);
+    PERFORM @extschema@._inbox_count_many(
+        CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE
+            WHEN @extschema@._inbox_is_valid_key(type, type) THEN type
+        END,
+        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END,
+        messages);
+    RETURN decision;
 END $$;
 
--- Takes a message as a poll usually returns it: the head of a context with nothing FAILED or INCOMING, which sort
--- before READY. Returns false in all other cases. _inbox_take() would have the same result, with twice the statements.
+-- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
+-- _inbox_claim_in_turn() would have the same result, with twice the statements. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
-    first    record;
+    head     bigint;
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
     WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
         SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
         WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
     RETURNING i.* INTO instance;
-    SELECT m.id, m.state = 'READY' AND m.message_type = type AND m.idempotence_id = key AS is_head INTO first
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance.id
-    ORDER BY m.state, m.position, m.created_at LIMIT 1;
-    RETURN CASE WHEN first.is_head
-        THEN (@extschema@._inbox_hand_out(declared, instance, first.id, false)).id END IS NOT NULL;
+    SELECT CASE WHEN m.message_type = type AND m.idempotence_id = key THEN m.id END INTO head
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state = 'READY'
+      AND (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = instance.id ORDER BY r.position LIMIT 1)
+          IS NULL
+    ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1;
+    RETURN head IS NOT NULL AND (@extschema@._inbox_hand_out(declared, instance, head, false)).id IS NOT NULL;
 END $$;
 
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+-- Takes or puts one message, as "intent" says. For a paused consumer, a take stores the message and returns false.
+-- Expects the declarations to be locked. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'take');
-    turn     record;
+    key      text := message.idempotence_id;
+    facts    record := @extschema@._inbox_survey(consumer, message.message_type, key);
+    action   text := CASE WHEN facts.is_paused THEN 'put' ELSE intent END;
+    screened record;
+    claim    record;
     decision text := 'duplicate';
 BEGIN
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        IF turn.is_claimed THEN
-            RETURN (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL;
-        END IF;
-    ELSIF screened.is_new AND context IS NULL THEN
-        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, message.idempotence_id) THEN
-            PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
-            decision := 'process';
-        END IF;
-    ELSIF screened.is_new THEN
-        decision := @extschema@._inbox_admit_delivery(
-            declared, context, message, payload, screened.claim_names, 'take');
+    IF action = 'take' AND facts.is_stored AND context IS NOT NULL
+        AND @extschema@._inbox_take_head(declared, context, message.message_type, key)
+    THEN
+        RETURN true;
     END IF;
-    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
-    RETURN decision = 'process';
+    screened := @extschema@._inbox_screen(
+        declared, consumer, context, message, payload, action, facts.has_former, facts.owner, facts.is_stored);
+    IF screened.stored IS NOT NULL AND action = 'take' THEN
+        claim := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF claim.is_claimed THEN
+            RETURN (@extschema@._inbox_hand_out(claim.declared, claim.instance, screened.stored, false)).id IS NOT NULL;
+        END IF;
+    ELSIF screened.stored IS NOT NULL AND intent = 'take' THEN     -- its lease must not expire during the pause
+        claim := @extschema@._inbox_open_message(screened.stored, false);
+        PERFORM @extschema@._inbox_end_lease((claim.instance).id, screened.stored);
+    ELSIF screened.is_new AND context IS NOT NULL THEN
+        decision := @extschema@._inbox_admit_delivery(
+            declared, context, message, payload, screened.claim_names, facts.is_stored, action);
+    ELSIF screened.is_new THEN
+        claim := @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, key, facts.is_stored);
+        decision := CASE WHEN claim.is_claimed THEN 'process' ELSE 'duplicate' END;
+        IF claim.is_claimed AND action = 'put' THEN
+            message.state := 'READY';
+            PERFORM @extschema@._inbox_store_message(message, payload);
+        ELSIF claim.is_claimed AND (claim.is_stored OR current_setting('transaction_isolation') <> 'read committed')
+        THEN
+            PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
+        END IF;
+    END IF;
+    decision := CASE WHEN decision = 'process' AND action = 'put' THEN 'buffered' ELSE decision END;
+    decision := @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
 
 -- inbox_take() without its defaults. The library calls this for all that it does not do itself.
@@ -5994,53 +6275,14 @@ LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
-    key_type text := @extschema@._inbox_key_type(@extschema@._inbox_is_untyped(declared), consumer, context, type);
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer, id, context, CASE
+            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
+        END,
+        type, position, message_key, headers);
 BEGIN
-    IF context IS NOT NULL AND @extschema@._inbox_is_stored(key_type, id)
-        AND @extschema@._inbox_take_head(declared, context, key_type, id)
-    THEN
-        RETURN @extschema@._inbox_guard_commit(true);
-    END IF;
-    RETURN @extschema@._inbox_guard_commit(@extschema@._inbox_take(
-        declared, consumer, context,
-        @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers),
-        bytes));
-END $$;
-
--- A running handler has locked its instance. Instead of waiting for it, this stores the message as INCOMING, and the
--- next transaction that has the lock gives it its place. Only the resend of a failed message waits, because it already
--- has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_put(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    screened record := @extschema@._inbox_screen(declared, consumer, context, message, payload, 'put');
-    busy     bigint;
-    decision text := 'duplicate';
-BEGIN
-    IF screened.is_new AND context IS NOT NULL
-        AND NOT @extschema@._inbox_is_stored(message.message_type, message.idempotence_id)
-    THEN
-        busy := @extschema@._inbox_busy_instance(consumer, context);
-    END IF;
-    IF screened.is_new AND (context IS NULL OR busy IS NOT NULL) THEN
-        IF @extschema@._inbox_claim_delivery(
-            CASE WHEN busy IS NOT NULL THEN declared END, busy, consumer, screened.claim_names, message.idempotence_id)
-        THEN
-            message.sequence_instance_id := busy;
-            message.state := CASE WHEN busy IS NULL THEN 'READY' ELSE 'INCOMING' END;
-            PERFORM @extschema@._inbox_store_message(message, payload);
-            decision := 'buffered';
-        END IF;
-    ELSIF screened.is_new THEN
-        decision := replace(
-            @extschema@._inbox_admit_delivery(declared, context, message, payload, screened.claim_names, 'put'),
-            'process', 'buffered');
-    END IF;
-    PERFORM @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
-    RETURN decision <> 'duplicate';
+    RETURN @extschema@._inbox_guard_commit(
+        @extschema@._inbox_deliver('take', declared, consumer, context, message, bytes));
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
@@ -6054,14 +6296,16 @@ DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
 BEGIN
-    RETURN @extschema@._inbox_put(
-        declared, consumer, context,
-        @extschema@._inbox_delivery(declared, consumer, id, context, bytes, type, position, message_key, headers),
-        bytes);
+    IF NOT @extschema@._inbox_has_payload(payload, payload_text) THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
+    END IF;
+    RETURN @extschema@._inbox_deliver('put', declared, consumer, context,
+        @extschema@._inbox_delivery(
+            declared, consumer, id, context, bytes IS NULL, type, position, message_key, headers), bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';
--- Recording failures: retries with backoff, and dead letters.
+-- inbox_record_failure() and inbox_postpone(): retries with backoff, and dead letters.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -6082,27 +6326,38 @@ LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
         least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
--- Records the failure of a message that the caller has claimed. A conflict with another transaction is not the fault of
--- the message.
+-- Stores a message for a later attempt, and deletes its claim. Expects that claim, and the instance to be locked.
+--
+--     cause          uses an attempt                                         next attempt
+--     failure        yes                                                     after the backoff
+--     crash          yes, and the message stays alone                        after the backoff
+--     conflict       from the sixth in a row: it is not the message's fault  until then, within 100 ms
+--     postponement   no                                                      after exactly "backoff"
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea,
-    error text, max_attempts integer, backoff interval, is_conflict boolean)
+    cause text, error text, max_attempts integer, backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    known @extschema@.sequenced_message := @extschema@._inbox_find_message(
+    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(
         message.message_type, message.idempotence_id, instance.id IS NULL);
-    delay interval := CASE
-        WHEN is_conflict THEN least(backoff, '100 ms') * random()
-        ELSE @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
-    END;
+    counts boolean := cause IN ('failure', 'crash') OR cause = 'conflict' AND coalesce(known.conflicts, 0) >= 5;
 BEGIN
+    message.attempts := coalesce(known.attempts, 0) + counts::integer;
+    message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
+    message.leased_alone := cause = 'crash';
+    message.last_error := error;
+    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(error) END;
+    message.next_attempt_at := clock_timestamp() + CASE
+        WHEN counts THEN @extschema@._inbox_backoff(
+            coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
+        WHEN cause = 'conflict' THEN least(backoff, '100 ms') * random()
+        ELSE backoff
+    END;
     PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(
-        home, instance, message, payload, known, error, delay,
-        coalesce(known.attempts, 0) + (NOT is_conflict)::integer);
-    RETURN CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
+    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known);
+    RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
 -- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
@@ -6118,8 +6373,8 @@ DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
     -- It may be invalid because it is too large. pg_dump still has to be able to read it.
-    PERFORM @extschema@._inbox_check_limit('an invalid message', coalesce(octet_length(payload), 0)::bigint
-        + coalesce(octet_length(message.message_key), 0) + coalesce(octet_length(message.headers::text), 0), 268435456,
+    PERFORM @extschema@._inbox_check_limit(
+        'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
     message.invalid := jsonb_build_object(
         'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
@@ -6135,15 +6390,85 @@ BEGIN
     ELSIF context IS NOT NULL THEN
         home := declared;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
-        message.position := CASE WHEN message.position BETWEEN 1 AND 9223372036854775806 THEN message.position END;
+        message.position := CASE WHEN @extschema@._inbox_is_position(message.position) THEN message.position END;
     END IF;
-    IF @extschema@._inbox_claim_delivery(home, instance.id, consumer, claim_names, message.idempotence_id) THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, problem, 1, '0', false);
+    IF (@extschema@._inbox_claim_delivery(
+        home, instance.id, consumer, claim_names, message.idempotence_id, false)).is_claimed
+    THEN
+        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, 'failure', problem, 1, '0');
     END IF;
     RETURN 'ignored';
 END $$;
 
--- It takes the steps of inbox_take(), so only a message that could run now can fail. One that has to wait is stored.
+-- It takes the steps of inbox_take(), with its locks, so only a message that could run now can fail. One that has to
+-- wait is stored. For the last four arguments, see _inbox_fail_claimed().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
+    consumer text, id text, context text, payload bytea, type text, place bigint, message_key bytea, headers jsonb,
+    payload_text text, cause text, error text, max_attempts integer, backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer, id, context, CASE
+            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
+        END,
+        type, place, message_key, headers);
+    facts    record := @extschema@._inbox_survey(consumer, message.message_type, id);
+    screened record := @extschema@._inbox_screen(
+        declared, consumer, context, message, bytes, 'fail', facts.has_former, facts.owner, facts.is_stored);
+    turn     record;
+    decision text;
+    stored   @extschema@.sequenced_message;
+BEGIN
+    IF screened.stored IS NOT NULL THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        stored := turn.message;
+        IF NOT turn.is_claimed THEN
+            RETURN 'ignored';
+        ELSIF cause = 'postponement' AND backoff = '0' AND stored.state = 'READY' THEN
+            PERFORM @extschema@._inbox_end_lease(stored.sequence_instance_id, stored.id);
+            RETURN 'retry';
+        ELSIF stored.payload IS NULL AND NOT stored.is_tombstone THEN     -- it was stored without one
+            stored.is_tombstone := message.is_tombstone;
+        ELSE
+            stored := @extschema@._inbox_without_content(stored);
+            bytes := NULL;
+        END IF;
+        RETURN @extschema@._inbox_fail_claimed(
+            turn.declared, turn.instance, stored, bytes, cause, error, max_attempts, backoff);
+    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
+        IF (@extschema@._inbox_claim_delivery(
+            NULL, NULL, consumer, screened.claim_names, id, facts.is_stored)).is_claimed
+        THEN
+            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, cause, error, max_attempts, backoff);
+        END IF;
+    ELSIF screened.is_new AND screened.problem IS NULL THEN
+        decision := @extschema@._inbox_admit_delivery(
+            declared, context, message, bytes, screened.claim_names, facts.is_stored, 'fail');
+        IF decision = 'process' THEN
+            RETURN @extschema@._inbox_fail_claimed(
+                declared, @extschema@._inbox_lock_context(declared, context), message, bytes, cause, error,
+                max_attempts, backoff);
+        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
+            screened := @extschema@._inbox_screen(
+                declared, consumer, context, message, bytes, 'fail', true, facts.owner, true);
+        END IF;
+    END IF;
+    IF screened.is_new AND screened.problem IS NOT NULL THEN
+        RETURN @extschema@._inbox_keep_invalid(
+            declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
+    END IF;
+    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
+    IF @extschema@._inbox_is_guarded()
+        AND (@extschema@._inbox_stored_copy(consumer, screened.claim_names, id, true)).stored IS NULL
+    THEN
+        PERFORM @extschema@._inbox_raise_processed_here(id);
+    END IF;
+    RETURN 'ignored';
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
     error text DEFAULT NULL,
@@ -6152,61 +6477,33 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    declared    @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes       bytea := @extschema@._inbox_payload(payload, payload_text);
-    message     @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, bytes, type, position, message_key, headers);
-    screened    record := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
-    is_conflict boolean := coalesce(sqlstate IN ('40001', '40P01', '55P03'), false);
-    turn        record;
-    decision    text;
-    stored      @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        IF turn.is_claimed THEN
-            stored := @extschema@._inbox_without_content(turn.message);
-            IF (turn.message).payload IS NULL AND NOT (turn.message).is_tombstone THEN     -- it was stored without one
-                stored.is_tombstone := message.is_tombstone;
-            ELSE
-                bytes := NULL;
-            END IF;
-            RETURN @extschema@._inbox_fail_claimed(
-                turn.declared, turn.instance, stored, bytes, error, max_attempts, backoff, is_conflict);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
-        IF @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, id) THEN
-            RETURN @extschema@._inbox_fail_claimed(
-                NULL, NULL, message, bytes, error, max_attempts, backoff, is_conflict);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL THEN
-        decision := @extschema@._inbox_admit_delivery(declared, context, message, bytes, screened.claim_names, 'fail');
-        IF decision = 'process' THEN
-            RETURN @extschema@._inbox_fail_claimed(
-                declared, @extschema@._inbox_lock_context(declared, context), message, bytes, error, max_attempts,
-                backoff, is_conflict);
-        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
-            screened := @extschema@._inbox_screen(declared, consumer, context, message, bytes, 'fail');
-        END IF;
-    END IF;
-    IF screened.is_new AND screened.problem IS NOT NULL THEN
-        RETURN @extschema@._inbox_keep_invalid(
-            declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
-    END IF;
-    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
-    IF @extschema@._inbox_is_guarded() AND @extschema@._inbox_stored_copy(consumer, screened.claim_names, id) IS NULL
-        AND screened.stored IS NULL
-    THEN
-        PERFORM @extschema@._inbox_raise_processed_here(id);
-    END IF;
-    RETURN 'ignored';
+    RETURN @extschema@._inbox_fail_delivery(
+        consumer, id, context, payload, type, position, message_key, headers, payload_text,
+        CASE WHEN sqlstate IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
+        error, max_attempts, backoff);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(
     text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
     'stores a message whose transaction has failed: retry, dead_letter, or ignored if it is processed or could not '
     'run now';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
+    PERFORM @extschema@._inbox_check_delay('delay', delay);
+    RETURN @extschema@._inbox_fail_delivery(
+        consumer, id, context, payload, type, position, message_key, headers, payload_text,
+        'postponement', NULL, NULL, delay);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'like inbox_record_failure(), but the message is due after exactly the delay, and uses no attempt';
 -- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
 
 -- Checks that an array has one element for each id, unless it is NULL.
@@ -6270,7 +6567,7 @@ BEGIN
           AND CASE
               WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
               ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
-                  AND (NOT positioned OR positions[u.n] BETWEEN 1 AND 9223372036854775806)
+                  AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
           END);
 END $$;
 
@@ -6379,7 +6676,7 @@ BEGIN
         RETURN;
     END IF;
 
-    IF kinds.fresh IS NOT NULL THEN
+    IF kinds.fresh IS NOT NULL AND (payloads IS NOT NULL OR intent = 'receive') THEN
         plan := @extschema@._inbox_plan_batch(
             declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
         IF plan.ns IS NOT NULL
@@ -6446,30 +6743,32 @@ DECLARE
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
     types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
         FROM generate_series(1, size) AS n);
+    facts      record := @extschema@._inbox_survey(consumer, NULL, NULL);
     aliases    text[];
     results    boolean[];
-    message    @extschema@.sequenced_message;
     i          integer;
 BEGIN
     IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
         payloads := ARRAY(
             SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
-    ELSIF payloads IS NULL THEN
-        PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
+    ELSIF payloads IS NULL AND intent = 'put' THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
     -- Any context will do, if the consumer has contexts.
     aliases := ARRAY(
-        SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
+        SELECT DISTINCT unnest(
+            (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
     results := (@extschema@._inbox_run_batch(
-        declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
+        declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
+        labels, payloads, message_keys, headers)).results;
+    IF facts.is_paused AND intent = 'take' THEN
+        results := array_replace(results, true, false);
+    END IF;
     FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        message := @extschema@._inbox_delivery(
-            declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
-        results[i] := CASE intent
-            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
-            ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
-        END;
+        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], @extschema@._inbox_delivery(
+            declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
+            labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
     END LOOP;
     RETURN results;
 END $$;
@@ -6503,252 +6802,253 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
     'does inbox_put() for many messages; returns one value for each id, in the same order';
 -- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
--- decides who runs a message. The "head" of a context is its first READY message, and a context is leased as long as
--- its head is.
+-- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
+-- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
+-- Returns the message types that due messages of these sequences and plain consumers can have.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF consumers IS NOT NULL THEN
-        RETURN ARRAY(
-            SELECT unnest(consumers)
-            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-            -- Forced, although their type is not declared.
-            UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-                  AND (m.next_attempt_at IS NULL) < true);
-    END IF;
     RETURN ARRAY(
-        WITH RECURSIVE type (name) AS (
-            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
-                ORDER BY 1, m.next_attempt_at LIMIT 1)
-            UNION ALL
-            SELECT (
-                SELECT m.message_type FROM @extschema@.sequenced_message m
-                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
-            FROM type t WHERE t.name IS NOT NULL)
-        SELECT t.name FROM type t);
+        SELECT unnest(consumers)
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
+              AND (m.next_attempt_at IS NULL) < true);
 END $$;
 
--- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has
--- seen.
+-- Settles up to this many INCOMING messages of a sequence. Locks their instances.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    line     bigint := 0;
+    incoming bigint[];
+BEGIN
+    WHILE at_most > 0 LOOP
+        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
+        LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
+        FOR NO KEY UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        incoming := @extschema@._inbox_first_incoming(line, at_most);
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
+        at_most := at_most - cardinality(incoming);
+    END LOOP;
+END $$;
+
+-- Returns the heads, retries and plain messages in these queues that have been due the longest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
-    consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],
-    OUT messages bigint[], OUT instances bigint[], OUT undecided bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz := clock_timestamp();
-    border timestamptz := now - @extschema@._inbox_backdating() / 2;
-BEGIN
-    IF contexts IS NOT NULL THEN
-        SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
-        INTO messages, instances, undecided
-        FROM (
-            SELECT m.id, i.id AS instance, m.state
-            FROM unnest(contexts) AS c (context)
-            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o
-                WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
-            CROSS JOIN LATERAL (
-                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
-                FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY')
-                  AND (o.next_attempt_at <= now) IS TRUE
-                LIMIT 1) AS m
-            WHERE i.id <> ALL (seen_instances)
-            ORDER BY m.due LIMIT at_most) AS d;
-        RETURN;
-    END IF;
-
-    -- The index has two sorted ranges for each type: the backdated messages, and the retries.
-    SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
-    INTO messages, instances, undecided
-    FROM (
-        SELECT m.id, m.instance, m.state
-        FROM unnest(types) AS t (name)
-        CROSS JOIN (VALUES ('-infinity', border), (border, now)) AS r (after, until)
-        CROSS JOIN LATERAL (
-            SELECT o.id, o.sequence_instance_id AS instance, o.state,
-                @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
-            FROM @extschema@.sequenced_message o
-            WHERE o.message_type = t.name AND o.next_attempt_at > r.after AND o.next_attempt_at <= r.until
-              AND CASE
-                  WHEN o.leased_until > now THEN false
-                  WHEN o.sequence_instance_id IS NULL THEN t.name = consumer AND o.id <> ALL (seen_messages)
-                  ELSE o.sequence_instance_id <> ALL (seen_instances)
-                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id)
-                          = consumer
-              END
-            ORDER BY o.next_attempt_at LIMIT at_most) AS m
-        ORDER BY m.due, m.id LIMIT at_most) AS d;
-END $$;
-
--- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has
--- locked, and so never finds a message whose handler is running. It also skips the messages "except_for", with their
--- contexts. "expired" are the heads that had a lease.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
-    OUT heads bigint[], OUT expired bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    now            timestamptz;
-    types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
-    seen_messages  bigint[] := except_for;
-    seen_instances bigint[] := '{}';
-    wanted         integer := at_most;
-    due            record;
-    locked         bigint[];
-    instance       bigint;
-    candidates     bigint[];
-BEGIN
-    heads := '{}';
-    IF except_for <> '{}' THEN
-        seen_instances := array_remove(
-            ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)),
-            NULL);
-    END IF;
-    WHILE wanted > 0 LOOP
-        due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
-        EXIT WHEN due.messages IS NULL;
-        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances)
-            FOR NO KEY UPDATE SKIP LOCKED);
-        FOREACH instance IN ARRAY locked LOOP
-            CONTINUE WHEN array_position(due.undecided, instance) IS NULL;
-            PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
-        END LOOP;
-        candidates := ARRAY(
-            SELECT CASE
-                WHEN d.instance IS NULL THEN d.id
-                ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance)
-            END
-            FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
-            WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
-        now := clock_timestamp();
-        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL)
-        INTO heads, expired
-        FROM (
-            SELECT m.id, m.leased_until FROM @extschema@.sequenced_message m
-            WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
-            ORDER BY array_position(candidates, m.id)
-            FOR UPDATE SKIP LOCKED) AS h;
-        EXIT WHEN cardinality(due.messages) < wanted;
-        wanted := at_most - cardinality(heads);
-        seen_messages := seen_messages || due.messages;
-        seen_instances := seen_instances || array_remove(due.instances, NULL);
-    END LOOP;
-END $$;
-
--- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a
--- "suspect", to be delivered alone. If that lease expires too, it has failed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
-    max_attempts integer, backoff interval,
-    OUT heads bigint[], OUT suspect bigint)
-LANGUAGE plpgsql AS $$
-DECLARE
-    locked  record;
-    expired @extschema@.sequenced_message;
-BEGIN
-    LOOP
-        locked := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
-        heads := locked.heads;
-        EXIT WHEN locked.expired IS NULL;
-        FOR expired IN
-            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired)
-            ORDER BY array_position(locked.expired, m.id)
-        LOOP
-            IF expired.leased_alone THEN
-                PERFORM @extschema@._inbox_fail_claimed(
-                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END,
-                    @extschema@._inbox_lock_instance(expired.sequence_instance_id),
-                    @extschema@._inbox_without_content(expired), NULL,
-                    'the lease expired: the consumer crashed while it handled the message, or never took it',
-                    max_attempts, backoff, false);
-                heads := array_remove(heads, expired.id);
-            ELSE
-                suspect := coalesce(suspect, expired.id);
-            END IF;
-        END LOOP;
-        EXIT WHEN heads <> '{}';     -- an empty result must mean that nothing is due
-    END LOOP;
-END $$;
-
--- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting
--- ones at the next positions. Returns the READY messages in order, how many waiting "followers" each has, and the
--- "last_followers".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(
-    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[],
-    OUT total integer)
+    consumer text, types text[], contexts text[], queues text[], at_most bigint)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
-    IF at_most = 0 THEN
-        ready := heads;
-        total := cardinality(heads);
-        followers := array_fill(0, ARRAY[total]);
-        RETURN;
+    IF contexts IS NOT NULL THEN
+        RETURN ARRAY(
+            SELECT d.id
+            FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
+            CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context
+                LIMIT 1) AS i
+            CROSS JOIN unnest(
+                (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)
+                    || @extschema@._inbox_due_retries(ARRAY[i.id]))
+                AS m (id)
+            CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
+            WHERE (d.queue = ANY (queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            ORDER BY d.due_at, d.id LIMIT at_most);
     END IF;
-    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]),
-        sum(1 + cardinality(waiting.ids))
-    INTO ready, followers, last_followers, total
-    FROM unnest(heads) AS h (id)
-    CROSS JOIN LATERAL (
-        SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l
-            WHERE l.id = o.sequence_instance_id) AS is_in_turn
-        FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m
-    CROSS JOIN LATERAL (
-        SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END AS ids FROM (
-            SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
-            ORDER BY o.position, o.created_at LIMIT at_most) AS r) AS others
-    CROSS JOIN LATERAL (
-        SELECT ARRAY(
-            SELECT w.id FROM (
-                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
-                FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
-                ORDER BY o.position LIMIT at_most) AS w
-            WHERE w.after = m.position AND m.is_in_turn AND others.ids IS NULL) AS ids
-        OFFSET 0) AS waiting
-    CROSS JOIN unnest(h.id || others.ids) AS r (id);
+    RETURN ARRAY(
+        SELECT d.id
+        FROM unnest(types) AS t (name) CROSS JOIN unnest(queues) AS q (name)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.due_at FROM @extschema@._inbox_due o
+            WHERE o.message_type = t.name AND o.queue = q.name
+              AND o.due_at <= CASE q.name WHEN 'READY' THEN 'infinity' ELSE now END
+              AND CASE WHEN o.instance IS NULL THEN t.name = consumer ELSE (
+                  SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
+                  WHERE l.id = o.instance)
+              END
+            ORDER BY o.due_at, o.id LIMIT at_most) AS d
+        ORDER BY d.due_at, d.id LIMIT at_most);
 END $$;
 
--- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few
--- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
--- one fills up with as many contexts as it takes.
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It requeues
+-- the retries that it meets, and looks further if other transactions have the first messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    reach   bigint := at_most;
+    now     timestamptz;
+    due     bigint[];
+    heads   bigint[];
+    retries bigint[];
+    lines   bigint[];
+    tried   bigint[] := '{}';
+BEGIN
+    LOOP
+        due := @extschema@._inbox_due_messages(consumer, types, contexts, queues, reach);
+        heads := NULL;
+        EXIT WHEN due = '{}';
+        now := clock_timestamp();
+        -- The instance is locked first. The lock of a head also checks its newest version.
+        SELECT array_agg(h.id) FILTER (WHERE NOT h.is_retry), array_agg(h.id) FILTER (WHERE h.is_retry),
+            array_agg(h.instance) FILTER (WHERE h.is_retry)
+        INTO heads, retries, lines
+        FROM (
+            SELECT m.* FROM unnest(due) AS d (id)
+            CROSS JOIN LATERAL (
+                SELECT o.id, o.sequence_instance_id AS instance,
+                    o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+                FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+            WHERE CASE
+                WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+                WHEN m.instance IS NOT NULL AND (
+                    SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                    FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                    THEN false
+                ELSE m.is_retry OR (
+                    SELECT true FROM @extschema@.sequenced_message o
+                    WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                      AND (o.leased_until IS NOT NULL OR o.leased_alone) = ('LEASED' = ANY (queues))
+                      AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                    FOR UPDATE SKIP LOCKED)
+            END
+            LIMIT at_most) AS h;
+        IF retries IS NOT NULL THEN
+            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(lines));
+            tried := tried || retries;
+        ELSE
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
+            reach := reach * 4;
+        END IF;
+    END LOOP;
+    RETURN coalesce(heads, '{}');
+END $$;
+
+-- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
+-- a suspect, to be delivered alone. If that lease expires too, it has failed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
+    backoff interval)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    suspect bigint;
+    message @extschema@.sequenced_message;
+BEGIN
+    LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1))[1];
+        EXIT WHEN suspect IS NULL;
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        EXIT WHEN message.leased_until IS NULL OR NOT message.leased_alone;
+        PERFORM @extschema@._inbox_fail_claimed(
+            CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
+            NULL, 'crash',
+            'the lease expired: the consumer crashed while it handled the message, or never took it',
+            max_attempts, backoff);
+    END LOOP;
+    RETURN suspect;
+END $$;
+
+-- Leases each locked head, and up to this many messages that can run after it: the other READY ones of its context, or
+-- else the waiting ones at the next positions. Adds them to the "leased" ones, until those have 16 MiB.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
+    declared @extschema@.sequence_type, heads bigint[], at_most integer, lease interval, INOUT leased bigint[],
+    INOUT bytes bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    until timestamptz := now + lease;
+    ends  bigint[];     -- see _inbox_run_end
+BEGIN
+    SELECT leased || array_agg(r.id) FILTER (WHERE r.fits), array_agg(r.id) FILTER (WHERE r.fits AND r.is_end),
+        max(r.total)
+    INTO leased, ends, bytes
+    FROM (
+        SELECT m.id, bytes + sum(m.size) OVER w AS total,
+            bytes + sum(m.size) OVER w <= 16777216 OR leased = '{}' AND row_number() OVER w = 1 AS fits,
+            m.is_ready OR lead(m.is_ready, 1, true) OVER w
+                OR bytes + sum(m.size) OVER w + lead(m.size) OVER w > 16777216 AS is_end
+        FROM unnest(heads) WITH ORDINALITY AS u (id, n)
+        CROSS JOIN LATERAL (
+            SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
+                s.sequence_instance_id AS instance, s.position
+            FROM @extschema@.sequenced_message s WHERE s.id = u.id LIMIT 1) AS h
+        CROSS JOIN LATERAL (
+            SELECT h.id, h.size, true AS is_ready, 0 AS n
+            UNION ALL
+            SELECT o.id, o.size, true, o.n FROM (
+                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
+                    row_number() OVER v AS n, bool_or(s.leased_until > now OR s.leased_alone) OVER v AS stop
+                FROM @extschema@.sequenced_message s
+                WHERE s.sequence_instance_id = h.instance AND s.state = 'READY' AND s.id <> h.id
+                WINDOW v AS (ORDER BY s.position, coalesce(s.arrival_id, s.id) ROWS UNBOUNDED PRECEDING)
+                    LIMIT at_most) AS o
+            WHERE at_most > 0 AND o.stop IS NOT TRUE
+            UNION ALL
+            SELECT o.id, o.size, false, o.n FROM (
+                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size, s.position,
+                    row_number() OVER (ORDER BY s.position ROWS CURRENT ROW) AS n
+                FROM @extschema@.sequenced_message s
+                WHERE s.sequence_instance_id = h.instance AND s.state = 'WAITING' AND s.position > 0
+                  AND NOT s.leased_alone
+                LIMIT at_most) AS o
+            WHERE o.position - o.n = h.position AND at_most > 0 AND (     -- a forced message releases nothing
+                SELECT coalesce(l.next_position = h.position,
+                    NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
+                    AND (SELECT true FROM @extschema@.sequenced_message s
+                         WHERE s.sequence_instance_id = l.id AND s.state = 'READY' AND s.id <> h.id LIMIT 1) IS NULL
+                FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m
+        WINDOW w AS (ORDER BY u.n, m.n ROWS UNBOUNDED PRECEDING)) AS r;
+    UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ends);
+END $$;
+
+-- Leases a suspect, or else up to this many messages. The first round takes few contexts with long runs: that is
+-- cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many
+-- contexts as it takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
     lease interval,
-    max_attempts integer, backoff interval, OUT ready bigint[], OUT followers integer[])
+    max_attempts integer, backoff interval)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
+    types   text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
-    room    integer := at_most;
-    due     record;
-    runs    record;
-    until   timestamptz;
+    until   timestamptz := clock_timestamp() + lease;
+    suspect bigint;
+    heads   bigint[];
+    leased  bigint[] := '{}';
+    bytes   bigint := 0;
 BEGIN
-    ready := '{}';
+    IF declared.name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
+    END IF;
+    suspect := @extschema@._inbox_lock_suspect(declared, consumer, types, contexts, max_attempts, backoff);
+    IF suspect IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = suspect;
+        RETURN ARRAY[suspect];
+    END IF;
     FOR round IN 1 .. 2 LOOP
-        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, ready, max_attempts, backoff);
-        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND ready <> '{}';
-        IF due.suspect IS NULL THEN
-            runs := @extschema@._inbox_with_successors(due.heads, least(room / cardinality(due.heads), longest) - 1);
-        ELSE
-            runs := @extschema@._inbox_with_successors(ARRAY[due.suspect], 0);
-        END IF;
-        until := clock_timestamp() + lease;
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL
-        WHERE m.id = ANY (runs.ready || runs.last_followers);     -- see _inbox_run_end
-        ready := ready || runs.ready;
-        followers := followers || runs.followers;
-        room := room - runs.total;
-        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR room = 0;
-        wanted := room;
+        heads := @extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{READY,FAILED}', wanted);
+        EXIT WHEN heads = '{}';
+        SELECT r.* INTO leased, bytes FROM @extschema@._inbox_lease_runs(
+            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1, lease, leased,
+            bytes) AS r;
+        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR bytes > 16777216;
+        wanted := at_most - cardinality(leased);
     END LOOP;
+    RETURN leased;
 END $$;
 
 -- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
@@ -6775,7 +7075,7 @@ DECLARE
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
-    leased     record;
+    leased     bigint[];
 BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
     PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
@@ -6784,29 +7084,59 @@ BEGIN
     PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
     PERFORM @extschema@._inbox_check_delay('lease', lease);
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    leased := @extschema@._inbox_lease(
-        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    IF NOT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = inbox_poll.consumer) THEN
+        leased := @extschema@._inbox_lease(
+            declared, inbox_poll.consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    END IF;
     RETURN QUERY
-        SELECT m.idempotence_id, coalesce(run.context, m.invalid ->> 'context'),
-            m.payload, coalesce(
-                m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
+        SELECT m.idempotence_id, coalesce(
+                (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id),
+                m.invalid ->> 'context'),
+            m.payload,
+            coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
             coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
             m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
-        FROM unnest(leased.ready, leased.followers) WITH ORDINALITY AS r (id, followers, n)
-        CROSS JOIN LATERAL (
-            SELECT o.sequence_instance_id AS instance, (
-                SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
-            FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS run
-        CROSS JOIN LATERAL (
-            SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id
-            UNION ALL (
-                SELECT o.* FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
-                ORDER BY o.position LIMIT r.followers)) AS m
-        ORDER BY r.n, m.position;
+        FROM unnest(leased) WITH ORDINALITY AS r (id, n)
+        CROSS JOIN LATERAL (SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS m
+        ORDER BY r.n;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
+-- Pausing a consumer. A pause takes no lock, so running handlers finish.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_pause IS
+    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
+
+-- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    now   timestamptz := clock_timestamp();
+    since timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
+    INTO since;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.sequence_instance i
+    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequence_instance o
+        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
+        ORDER BY o.context_id FOR NO KEY UPDATE));
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
 -- Claiming messages, without regard to their order.
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
@@ -7015,8 +7345,20 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
 LANGUAGE plpgsql AS $$
 DECLARE
     old_timeout text;
+    declared    @extschema@.sequence_type;
 BEGIN
     old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    declared := @extschema@._inbox_declaration_for(type, key, context);
+    -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+    IF declared.ordering = 'arrival' OR NOT @extschema@._inbox_is_claimed(declared, type, key) THEN
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE context IS NOT NULL AND i.id = ANY (ARRAY[
+            (SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+               AND (declared.ordering <> 'arrival' OR o.state = 'OPEN')),
+            (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+             WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL)])
+        FOR NO KEY UPDATE NOWAIT;
+    END IF;
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
     FROM @extschema@.inbox_receive(type, key, context, payload, message_key, headers, place) AS r;
     PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
@@ -7053,21 +7395,32 @@ BEGIN
         RETURN;
     END IF;
 
-    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id,
-        @extschema@._inbox_given_position(declared, position), true);
-    IF verdict.decision = 'duplicate' THEN
+    IF NOT @extschema@._inbox_has_positions(declared) THEN
+        position := NULL;
+    ELSIF @extschema@._inbox_is_position(position) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, position);
+    END IF;
+    IF declared.ordering <> 'arrival' AND @extschema@._inbox_is_claimed(declared, message_type, idempotence_id) THEN
+        decision := 'duplicate';     -- it needs no lock
+    ELSE
+        verdict := @extschema@._inbox_admit(
+            declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        decision := replace(verdict.decision, 'incoming', 'buffered');
+    END IF;
+    IF decision = 'duplicate' THEN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
+        message.is_tombstone := false;     -- its content replaces that of an earlier failure
         accepted := @extschema@._inbox_accept(
             declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-            verdict.rejected_because, true);
+            verdict.rejected_because, verdict.is_stored, true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
         message_id := accepted.stored;
-        released := accepted.released;
+        released := coalesce(accepted.released, @extschema@._inbox_stores(sequence_instance_id, 'READY'));
     END IF;
-    decision := @extschema@._inbox_count('sequence', message_type, verdict.decision);
+    decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
@@ -7107,6 +7460,22 @@ COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS
     'does inbox_receive() for many messages; returns one row for each id, in the same order';
 -- Handing out stored messages, one for each transaction.
 
+-- Decides on the first INCOMING messages and the due retries of an instance. Expects it to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        instance := @extschema@._inbox_settle(declared, instance, @extschema@._inbox_first_incoming(instance.id, 100));
+    END IF;
+    IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+        PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+        instance := @extschema@._inbox_lock_instance(instance.id);
+    END IF;
+    RETURN instance;
+END $$;
+
 -- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequenced_message
@@ -7130,7 +7499,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND (m.next_attempt_at <= now) IS TRUE
+    WHERE m.id = message_id AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
@@ -7177,20 +7546,31 @@ DECLARE
     instance  @extschema@.sequence_instance;
     message   @extschema@.sequenced_message;
 BEGIN
-    -- The index has the messages of each type in their order. The type with the oldest message comes first.
+    IF consumers IS NULL THEN
+        types := ARRAY(
+            WITH RECURSIVE type (name) AS (
+                (SELECT m.message_type FROM @extschema@._inbox_due m ORDER BY 1, m.queue LIMIT 1)
+                UNION ALL
+                SELECT (SELECT m.message_type FROM @extschema@._inbox_due m WHERE m.message_type > t.name
+                    ORDER BY 1, m.queue LIMIT 1)
+                FROM type t WHERE t.name IS NOT NULL)
+            SELECT t.name FROM type t);
+    END IF;
+    -- The queue with the oldest message comes first, and retries last. A lease only keeps polls away.
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, (
-                SELECT m.next_attempt_at FROM @extschema@.sequenced_message m
-                WHERE m.message_type = name AND m.next_attempt_at IS NOT NULL ORDER BY 1 LIMIT 1) AS due
-            FROM unnest(types) AS name
-            ORDER BY due) AS t
+            SELECT name, q.queue, (
+                SELECT m.due_at FROM @extschema@._inbox_due m WHERE m.message_type = name AND m.queue = q.queue
+                ORDER BY 1 LIMIT 1) AS due
+            FROM unnest(types) AS name CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            ORDER BY q.queue = 'FAILED', due) AS t
         CROSS JOIN LATERAL (
-            SELECT m.id, m.sequence_instance_id AS instance, m.state
-            FROM @extschema@.sequenced_message m
-            WHERE m.message_type = t.name AND m.next_attempt_at <= now
-            ORDER BY m.next_attempt_at
+            SELECT m.id, m.instance, m.state FROM @extschema@._inbox_due m
+            WHERE t.due IS NOT NULL AND m.message_type = t.name AND m.queue = t.queue
+              AND m.due_at <= CASE t.queue WHEN 'FAILED' THEN now ELSE 'infinity' END
+              AND (m.state <> 'FAILED' OR m.next_attempt_at <= now)
+            ORDER BY m.due_at, m.id
             OFFSET 0) AS m      -- a join would lose the order
         WHERE consumers IS NULL OR t.name = ANY (consumers) AND m.instance IS NULL
             OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
@@ -7255,6 +7635,52 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_next IS
     'hands out the next stored message that can be processed now, and marks it as processed in this transaction';
 -- Recording failures, for callers who count the attempts themselves.
+
+-- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
+-- stores a plain message, for which no successor waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+BEGIN
+    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
+        RAISE WARNING USING
+            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
+            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
+            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).',
+                @extschema@._inbox_shorten(declared.name));
+    END IF;
+END $$;
+
+-- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
+-- is already processed or skipped, or if another instance has accepted it since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
+    error text, retry_after interval)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type   text := message.message_type;
+    key    text := message.idempotence_id;
+    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
+    is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
+    claim  record;
+BEGIN
+    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
+        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
+    IF claim.is_deleted THEN
+        message.attempts := coalesce(known.attempts, claim.failures, 0) + 1;
+        message.last_error := error;
+        message.errors := @extschema@._inbox_error_entry(error);
+        message.next_attempt_at := clock_timestamp() + retry_after;
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known);
+    ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
+        PERFORM @extschema@._inbox_raise_processed_here(key);
+    END IF;
+    RETURN claim.is_deleted;
+END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
@@ -7369,13 +7795,12 @@ COMMENT ON FUNCTION @extschema@.inbox_fail_attempt IS
 -- Access: operator.
 
 -- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the
--- start.
+-- start. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false
-    WHERE m.id = message.id;
-    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0 WHERE m.id = message.id;
+    PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
@@ -7416,7 +7841,8 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message.id;
     END IF;
     PERFORM @extschema@._inbox_start_over(message);
-    RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    RETURN true;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
@@ -7449,7 +7875,15 @@ BEGIN
             OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(
         opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
-    PERFORM @extschema@._inbox_move_run_end(message);
+    -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
+    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
+        WHERE m.leased_until IS NULL AND m.id = (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
+              AND o.position < message.position
+            ORDER BY o.position DESC LIMIT 1);
+    END IF;
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
@@ -7491,7 +7925,7 @@ BEGIN
     FOR message IN
         SELECT m.* FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'FAILED') AND NOT m.rejected
-        ORDER BY m.position, m.created_at
+        ORDER BY m.position, coalesce(m.arrival_id, m.id)
     LOOP
         forced := @extschema@._inbox_force(declared, instance, message) OR forced;
     END LOOP;
@@ -8764,7 +9198,8 @@ BEGIN
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
             (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
-            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL,
+            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL AND (m.state = 'INCOMING' OR i.id IS NULL
+                OR m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)),
                 m.state || ', but inbox_next() cannot find it')
         ) AS p (is_true, problem)
         WHERE p.is_true;
@@ -8890,109 +9325,33 @@ END;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
     'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_take(
-    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_take(
-    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_take(
-    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_put(
-    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_put(
-    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_put(
-    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL, type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
-    backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(
-    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL, type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
-    backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(
-    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL, type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
-    max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(
-    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'the same for a uuid';
+-- The consumer protocol takes a uuid as the id, as the context, or as both. The other arguments stay as they are.
+DO $$
+DECLARE
+    overload record;
+BEGIN
+    FOR overload IN
+        SELECT p.proname AS name, pg_get_function_result(p.oid) AS result, v.id, v.context,
+            split_part(pg_get_function_arguments(p.oid), 'context text DEFAULT NULL::text', 2) AS other_arguments,
+            substr(oidvectortypes(p.proargtypes), length('text, text, text') + 1) AS other_types,
+            '"' || array_to_string(p.proargnames[4:], '", "') || '"' AS other_names
+        FROM pg_proc p
+        CROSS JOIN (VALUES ('uuid', 'text DEFAULT NULL'), ('text', 'uuid'), ('uuid', 'uuid')) AS v (id, context)
+        WHERE p.oid IN (
+            SELECT o.id FROM @extschema@._inbox_objects() o
+            WHERE o.name IN ('inbox_take', 'inbox_put', 'inbox_record_failure', 'inbox_postpone')
+              AND o.identity !~ ',uuid')
+    LOOP
+        EXECUTE format(
+            'CREATE OR REPLACE FUNCTION @extschema@.%1$I(consumer text, id %s, context %s %s) RETURNS %s '
+            'LANGUAGE sql RETURN @extschema@.%1$I(consumer, id::text, context::text, %6$s)',
+            overload.name, overload.id, overload.context, overload.other_arguments, overload.result,
+            overload.other_names);
+        EXECUTE format(
+            'COMMENT ON FUNCTION @extschema@.%I(text, %s, %s %s) IS %L',
+            overload.name, overload.id, left(overload.context, 4), overload.other_types, 'the same for a uuid');
+    END LOOP;
+END $$;
 -- Without the library there are no counters. The version keeps its label, so that one dashboard serves both editions.
 -- Access: monitor.
 

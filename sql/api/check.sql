@@ -37,7 +37,8 @@ BEGIN
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
             (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
-            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL,
+            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL AND (m.state = 'INCOMING' OR i.id IS NULL
+                OR m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)),
                 m.state || ', but inbox_next() cannot find it')
         ) AS p (is_true, problem)
         WHERE p.is_true;

@@ -2,13 +2,12 @@
 -- Access: operator.
 
 -- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the
--- start.
+-- start. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, leased_until = NULL, leased_alone = false
-    WHERE m.id = message.id;
-    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0 WHERE m.id = message.id;
+    PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
@@ -49,7 +48,8 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message.id;
     END IF;
     PERFORM @extschema@._inbox_start_over(message);
-    RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    RETURN true;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
@@ -82,7 +82,15 @@ BEGIN
             OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(
         opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
-    PERFORM @extschema@._inbox_move_run_end(message);
+    -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
+    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
+        WHERE m.leased_until IS NULL AND m.id = (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
+              AND o.position < message.position
+            ORDER BY o.position DESC LIMIT 1);
+    END IF;
     UPDATE @extschema@.sequenced_message m SET
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
@@ -124,7 +132,7 @@ BEGIN
     FOR message IN
         SELECT m.* FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'FAILED') AND NOT m.rejected
-        ORDER BY m.position, m.created_at
+        ORDER BY m.position, coalesce(m.arrival_id, m.id)
     LOOP
         forced := @extschema@._inbox_force(declared, instance, message) OR forced;
     END LOOP;

@@ -92,106 +92,30 @@ END;
 COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
     'the same for a uuid';
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_take(
-    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_take(
-    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_take(
-    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_put(
-    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_put(
-    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_put(
-    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL, type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
-    backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(
-    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL, type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
-    backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(
-    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
-    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL, type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
-    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_record_failure(
-    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
-    max_attempts, backoff, sqlstate);
-COMMENT ON FUNCTION @extschema@.inbox_record_failure(
-    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
-    'the same for a uuid';
+-- The consumer protocol takes a uuid as the id, as the context, or as both. The other arguments stay as they are.
+DO $$
+DECLARE
+    overload record;
+BEGIN
+    FOR overload IN
+        SELECT p.proname AS name, pg_get_function_result(p.oid) AS result, v.id, v.context,
+            split_part(pg_get_function_arguments(p.oid), 'context text DEFAULT NULL::text', 2) AS other_arguments,
+            substr(oidvectortypes(p.proargtypes), length('text, text, text') + 1) AS other_types,
+            '"' || array_to_string(p.proargnames[4:], '", "') || '"' AS other_names
+        FROM pg_proc p
+        CROSS JOIN (VALUES ('uuid', 'text DEFAULT NULL'), ('text', 'uuid'), ('uuid', 'uuid')) AS v (id, context)
+        WHERE p.oid IN (
+            SELECT o.id FROM @extschema@._inbox_objects() o
+            WHERE o.name IN ('inbox_take', 'inbox_put', 'inbox_record_failure', 'inbox_postpone')
+              AND o.identity !~ ',uuid')
+    LOOP
+        EXECUTE format(
+            'CREATE OR REPLACE FUNCTION @extschema@.%1$I(consumer text, id %s, context %s %s) RETURNS %s '
+            'LANGUAGE sql RETURN @extschema@.%1$I(consumer, id::text, context::text, %6$s)',
+            overload.name, overload.id, overload.context, overload.other_arguments, overload.result,
+            overload.other_names);
+        EXECUTE format(
+            'COMMENT ON FUNCTION @extschema@.%I(text, %s, %s %s) IS %L',
+            overload.name, overload.id, left(overload.context, 4), overload.other_types, 'the same for a uuid');
+    END LOOP;
+END $$;

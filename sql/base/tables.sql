@@ -36,8 +36,7 @@
 --     CONFLICT, its FOUND is wrong. A query cannot pass a whole row of a table to a function.
 
 -- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression
--- again in every statement that writes. Queries on a line rely on the sort order of the names: FAILED, INCOMING, READY,
--- SKIPPED, WAITING.
+-- again in every statement that writes.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -252,13 +251,22 @@ ALTER TABLE @extschema@.sequenced_message
     ADD COLUMN IF NOT EXISTS is_tombstone boolean NOT NULL DEFAULT false,
     ADD COLUMN IF NOT EXISTS invalid jsonb,
     ADD COLUMN IF NOT EXISTS leased_until timestamptz,
-    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false;
+    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS conflicts integer NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS arrival_id bigint;
 CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
-CREATE INDEX IF NOT EXISTS sequenced_message_instance
-    ON @extschema@.sequenced_message (sequence_instance_id, state, position, created_at);
-CREATE INDEX IF NOT EXISTS sequenced_message_due
-    ON @extschema@.sequenced_message (message_type, next_attempt_at) WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_line
+    ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
+-- The next three belong to the views _inbox_due, _inbox_retries and _inbox_incoming.
+CREATE INDEX IF NOT EXISTS sequenced_message_queue ON @extschema@.sequenced_message (
+    message_type, (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
+    coalesce(leased_until, next_attempt_at), id) WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_retries ON @extschema@.sequenced_message (sequence_instance_id, position)
+    WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming
+    ON @extschema@.sequenced_message (sequence_instance_id, coalesce(arrival_id, id))
+        WHERE (state = 'INCOMING') IS TRUE;
 CREATE INDEX IF NOT EXISTS sequenced_message_leased
     ON @extschema@.sequenced_message (sequence_instance_id, position)
         WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
@@ -270,6 +278,8 @@ CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_mess
       AND (state = 'FAILED' AND next_attempt_at IS NULL
           OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
 COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
@@ -283,7 +293,7 @@ COMMENT ON COLUMN @extschema@.sequenced_message.rejected IS 'FAILED, because its
 COMMENT ON COLUMN @extschema@.sequenced_message.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.sequenced_message.last_error IS 'the newest failure, or why the message was rejected';
 COMMENT ON COLUMN @extschema@.sequenced_message.next_attempt_at IS
-    'from when on inbox_next() may hand it out; NULL: never';
+    'from when it is due; NULL: it waits, is READY behind the head of its context, or has ended';
 COMMENT ON COLUMN @extschema@.sequenced_message.created_at IS 'when the message was stored';
 COMMENT ON COLUMN @extschema@.sequenced_message.state_changed_at IS 'when its state last changed';
 COMMENT ON COLUMN @extschema@.sequenced_message.payload IS 'the payload, as it was received';
@@ -305,12 +315,18 @@ COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
     'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead '
     'of it';
 COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS
-    'it was delivered alone, so the expiry of this lease counts as a failure';
+    'it is delivered alone, and the expiry of its lease counts as a failure';
+COMMENT ON COLUMN @extschema@.sequenced_message.conflicts IS
+    'deadlocks, lock timeouts and serialization failures in a row';
+COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
+    'if it was resent with another context: orders it instead of id';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
     'finds the messages of a consumer whose type may not be declared';
 COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
-COMMENT ON INDEX @extschema@.sequenced_message_instance IS 'finds the unfinished messages of an instance';
-COMMENT ON INDEX @extschema@.sequenced_message_due IS 'finds what inbox_next() may hand out';
+COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';
+COMMENT ON INDEX @extschema@.sequenced_message_retries IS 'the retries of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming IS 'messages without a place';

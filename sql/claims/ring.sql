@@ -16,7 +16,8 @@ DECLARE
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
     IF current_setting('transaction_isolation') <> 'read committed' THEN
-        PERFORM FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1 FOR KEY SHARE;
+        -- A row whose xmax is 0 was not deleted, and shared locks on it would only create multixacts.
+        PERFORM FROM @extschema@.inbox_claim_ring r WHERE r.generation >= 0 AND r.xmax <> 0 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
         PERFORM @extschema@._inbox_check_snapshot(
             '@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');

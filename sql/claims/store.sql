@@ -5,8 +5,7 @@
 -- ------------------------------------------------------------------
 --     a plain consumer        under its name          no
 --     a sequence that ends    no                      yes, and it is deleted with its instance
---     a stream                under its stream name   too, if inbox_claim() made it or if it must outlive
--- claim_retention
+--     a stream                under its stream name   too, if inbox_claim() made it
 --
 -- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A
 -- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
@@ -50,14 +49,6 @@ SELECT CASE
     WHEN (declared).name IS NULL THEN type
     WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream)
         THEN @extschema@._inbox_stream_name(type)
-END $$;
-
--- A position stream remembers ids for the longer of its retention and claim_retention.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_outlives_ring(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN declared.ordering = 'position'
-        AND declared.retention > @extschema@._inbox_read_setting('claim_retention')::interval;
 END $$;
 
 -- Returns the instance that has claimed a message. The ring does not know it.
@@ -113,6 +104,21 @@ BEGIN
     RETURN false;
 END $$;
 
+-- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
+-- that it comes with: one for the sequence, which arbitrates, and one for the type. Returns false if another type has
+-- the id. Takes the gate and the claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_to_type(sequence text, type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text := repeat(chr(1), 3) || type;
+BEGIN
+    IF @extschema@._inbox_insert_plain_claim(repeat(chr(1), 2) || sequence, key) THEN
+        PERFORM @extschema@._inbox_insert_plain_claim(of_type, key);
+        RETURN true;
+    END IF;
+    RETURN @extschema@._inbox_ring_has(of_type, key);
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -127,7 +133,7 @@ BEGIN
         FOR KEY SHARE;
         IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
             RETURN false;
-        ELSIF purpose <> 'claimed' AND NOT @extschema@._inbox_outlives_ring(declared) THEN
+        ELSIF purpose <> 'claimed' THEN
             RETURN true;
         END IF;
     ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN

@@ -109,7 +109,7 @@ BEGIN
         ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
         PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
     END LOOP;
-    IF NOT in_ring OR @extschema@._inbox_outlives_ring(declared) THEN
+    IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (
             message_type, idempotence_id, sequence_instance_id, processed_at)
         SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
@@ -119,21 +119,27 @@ BEGIN
     END IF;
 END $$;
 
--- Does _inbox_mark_processed() for messages of one type of a stream, or of a plain consumer.
+-- Does _inbox_mark_processed() for messages of one type. Expects their instances or records to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(
     declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now timestamptz := clock_timestamp();
-    key text;
+    now      timestamptz := clock_timestamp();
+    in_table text[] := @extschema@._inbox_find_in_table(declared, type, keys);
+    key      text;
 BEGIN
     -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
-    FOREACH key IN ARRAY @extschema@._inbox_find_in_table(declared, type, keys) LOOP
+    FOREACH key IN ARRAY in_table LOOP
         UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
         WHERE c.message_type = type AND c.idempotence_id = key;
     END LOOP;
-    PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    IF in_table <> '{}' THEN
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(in_table));
+    END IF;
+    IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    END IF;
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
@@ -171,15 +177,13 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    now            timestamptz := clock_timestamp();
-    ring_retention interval := @extschema@._inbox_read_setting('claim_retention');
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
     stream         record;
     part           record;
     more           boolean := false;
 BEGIN
     FOR stream IN
-        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor,
-            now - greatest(ring_retention, CASE s.ordering WHEN 'position' THEN s.retention END) AS claimed_before
+        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor
         FROM @extschema@.sequence_type s
         LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
         LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
@@ -188,11 +192,11 @@ BEGIN
               OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
         ORDER BY 1
     LOOP
-        part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.claimed_before, batch_size);
+        part := @extschema@._inbox_expire_claim_range(stream.type, '', claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         CONTINUE WHEN part.last IS NULL;
         part := @extschema@._inbox_expire_claim_range(
-            stream.type, coalesce(stream.cursor, part.last), stream.claimed_before, batch_size);
+            stream.type, coalesce(stream.cursor, part.last), claimed_before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
         ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;

@@ -1,5 +1,51 @@
 -- Recording failures, for callers who count the attempts themselves.
 
+-- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
+-- stores a plain message, for which no successor waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+BEGIN
+    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
+        RAISE WARNING USING
+            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
+            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
+            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).',
+                @extschema@._inbox_shorten(declared.name));
+    END IF;
+END $$;
+
+-- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
+-- is already processed or skipped, or if another instance has accepted it since.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea,
+    error text, retry_after interval)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type   text := message.message_type;
+    key    text := message.idempotence_id;
+    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
+    is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
+    claim  record;
+BEGIN
+    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
+        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
+    IF claim.is_deleted THEN
+        message.attempts := coalesce(known.attempts, claim.failures, 0) + 1;
+        message.last_error := error;
+        message.errors := @extschema@._inbox_error_entry(error);
+        message.next_attempt_at := clock_timestamp() + retry_after;
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known);
+    ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
+        PERFORM @extschema@._inbox_raise_processed_here(key);
+    END IF;
+    RETURN claim.is_deleted;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,

@@ -1,5 +1,21 @@
 -- Handing out stored messages, one for each transaction.
 
+-- Decides on the first INCOMING messages and the due retries of an instance. Expects it to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        instance := @extschema@._inbox_settle(declared, instance, @extschema@._inbox_first_incoming(instance.id, 100));
+    END IF;
+    IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+        PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+        instance := @extschema@._inbox_lock_instance(instance.id);
+    END IF;
+    RETURN instance;
+END $$;
+
 -- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequenced_message
@@ -23,7 +39,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND (m.next_attempt_at <= now) IS TRUE
+    WHERE m.id = message_id AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
@@ -70,20 +86,31 @@ DECLARE
     instance  @extschema@.sequence_instance;
     message   @extschema@.sequenced_message;
 BEGIN
-    -- The index has the messages of each type in their order. The type with the oldest message comes first.
+    IF consumers IS NULL THEN
+        types := ARRAY(
+            WITH RECURSIVE type (name) AS (
+                (SELECT m.message_type FROM @extschema@._inbox_due m ORDER BY 1, m.queue LIMIT 1)
+                UNION ALL
+                SELECT (SELECT m.message_type FROM @extschema@._inbox_due m WHERE m.message_type > t.name
+                    ORDER BY 1, m.queue LIMIT 1)
+                FROM type t WHERE t.name IS NOT NULL)
+            SELECT t.name FROM type t);
+    END IF;
+    -- The queue with the oldest message comes first, and retries last. A lease only keeps polls away.
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, (
-                SELECT m.next_attempt_at FROM @extschema@.sequenced_message m
-                WHERE m.message_type = name AND m.next_attempt_at IS NOT NULL ORDER BY 1 LIMIT 1) AS due
-            FROM unnest(types) AS name
-            ORDER BY due) AS t
+            SELECT name, q.queue, (
+                SELECT m.due_at FROM @extschema@._inbox_due m WHERE m.message_type = name AND m.queue = q.queue
+                ORDER BY 1 LIMIT 1) AS due
+            FROM unnest(types) AS name CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            ORDER BY q.queue = 'FAILED', due) AS t
         CROSS JOIN LATERAL (
-            SELECT m.id, m.sequence_instance_id AS instance, m.state
-            FROM @extschema@.sequenced_message m
-            WHERE m.message_type = t.name AND m.next_attempt_at <= now
-            ORDER BY m.next_attempt_at
+            SELECT m.id, m.instance, m.state FROM @extschema@._inbox_due m
+            WHERE t.due IS NOT NULL AND m.message_type = t.name AND m.queue = t.queue
+              AND m.due_at <= CASE t.queue WHEN 'FAILED' THEN now ELSE 'infinity' END
+              AND (m.state <> 'FAILED' OR m.next_attempt_at <= now)
+            ORDER BY m.due_at, m.id
             OFFSET 0) AS m      -- a join would lose the order
         WHERE consumers IS NULL OR t.name = ANY (consumers) AND m.instance IS NULL
             OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)

@@ -32,8 +32,20 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
 LANGUAGE plpgsql AS $$
 DECLARE
     old_timeout text;
+    declared    @extschema@.sequence_type;
 BEGIN
     old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    declared := @extschema@._inbox_declaration_for(type, key, context);
+    -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+    IF declared.ordering = 'arrival' OR NOT @extschema@._inbox_is_claimed(declared, type, key) THEN
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE context IS NOT NULL AND i.id = ANY (ARRAY[
+            (SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+               AND (declared.ordering <> 'arrival' OR o.state = 'OPEN')),
+            (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+             WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL)])
+        FOR NO KEY UPDATE NOWAIT;
+    END IF;
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
     FROM @extschema@.inbox_receive(type, key, context, payload, message_key, headers, place) AS r;
     PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
@@ -70,21 +82,32 @@ BEGIN
         RETURN;
     END IF;
 
-    verdict := @extschema@._inbox_admit(declared, context_id, message_type, idempotence_id,
-        @extschema@._inbox_given_position(declared, position), true);
-    IF verdict.decision = 'duplicate' THEN
+    IF NOT @extschema@._inbox_has_positions(declared) THEN
+        position := NULL;
+    ELSIF @extschema@._inbox_is_position(position) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, position);
+    END IF;
+    IF declared.ordering <> 'arrival' AND @extschema@._inbox_is_claimed(declared, message_type, idempotence_id) THEN
+        decision := 'duplicate';     -- it needs no lock
+    ELSE
+        verdict := @extschema@._inbox_admit(
+            declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        decision := replace(verdict.decision, 'incoming', 'buffered');
+    END IF;
+    IF decision = 'duplicate' THEN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
+        message.is_tombstone := false;     -- its content replaces that of an earlier failure
         accepted := @extschema@._inbox_accept(
             declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-            verdict.rejected_because, true);
+            verdict.rejected_because, verdict.is_stored, true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
         message_id := accepted.stored;
-        released := accepted.released;
+        released := coalesce(accepted.released, @extschema@._inbox_stores(sequence_instance_id, 'READY'));
     END IF;
-    decision := @extschema@._inbox_count('sequence', message_type, verdict.decision);
+    decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(

@@ -3,72 +3,59 @@
 -- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
 -- open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters
--- do not. There is one query for each state, because then each one reads a single entry of the index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, instance bigint)
+-- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters do
+-- not. There is one query for each state, because then each one reads a single entry of an index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, line bigint)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN least(
+        CASE declared.on_failure
+            WHEN 'skip' THEN (
+                SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = line ORDER BY 1 LIMIT 1)
+            ELSE (SELECT m.position FROM @extschema@.sequenced_message m
+                  WHERE m.sequence_instance_id = line AND m.state = 'FAILED' ORDER BY 1 LIMIT 1)
+        END,
         (SELECT m.position FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-            AND (declared.on_failure = 'block' OR m.next_attempt_at IS NOT NULL) ORDER BY 1 LIMIT 1),
+         WHERE m.sequence_instance_id = line AND m.state = 'READY' ORDER BY 1 LIMIT 1),
         (SELECT m.position FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'READY' ORDER BY 1 LIMIT 1),
-        (SELECT m.position FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
+         WHERE m.sequence_instance_id = line AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
 END $$;
 
--- Returns the place of a message: the one that its record "known" has in this line, or behind all others.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_place_in_line(instance bigint, known @extschema@.sequenced_message)
-RETURNS bigint
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF known.sequence_instance_id = instance AND known.position IS NOT NULL THEN
-        RETURN known.position;
-    END IF;
-    RETURN (SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l
+    RETURN (
+        SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l
         WHERE l.id = instance);
 END $$;
 
--- Locks the line of a context, if there is one, and claims a message.
+-- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
+-- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
-    declared @extschema@.sequence_type, context text, type text, key text, OUT instance @extschema@.sequence_instance,
-    OUT is_claimed boolean)
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    -- If a failure has started a line while this waited for the claim, the inner block gives the claim back, and this
-    -- begins again: locks of instances come before claims.
-    LOOP
-        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
-        IF current_setting('transaction_isolation') = 'read committed' THEN
-            UPDATE @extschema@.sequence_instance i SET state = i.state
-            WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE
-            RETURNING i.* INTO instance;
-        ELSE
-            -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
-            instance := @extschema@._inbox_lock_context(declared, context);
-        END IF;
-        BEGIN
-            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
-            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT EXISTS (
-                SELECT FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE);
-            RAISE SQLSTATE 'IB001';
-        EXCEPTION
-            WHEN SQLSTATE 'IB001' THEN NULL;
-        END;
-    END LOOP;
-END $$;
-
--- Returns why a message has to wait, or NULL.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_blocker(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
-RETURNS text
-LANGUAGE sql AS $$
-SELECT CASE
-    WHEN (instance).state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, (instance).id) < place
-        THEN 'waits for an earlier message of its context'
+    IF instance.id IS NULL AND current_setting('transaction_isolation') = 'read committed' THEN
+        UPDATE @extschema@.sequence_instance i SET state = i.state
+        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
+            SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
+        RETURNING i.* INTO instance;
+    ELSIF instance.id IS NULL THEN
+        -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
+        instance := @extschema@._inbox_lock_context(declared, context);
+    END IF;
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    IF is_claimed THEN
+        SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = key),
+            instance.id IS NULL AND (
+                SELECT i.state = 'OPEN'
+                    OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
+                FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context)
+        INTO is_stored, new_line;
+    END IF;
 END $$;
 
 -- Returns the first message in line, if it waits.
@@ -76,21 +63,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extsc
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    first   record;
-    waiting record;
+    first bigint := @extschema@._inbox_first_if_all_wait(instance);
+    place bigint;
 BEGIN
-    SELECT m.id, m.state INTO first
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1;
-    IF first.state = 'WAITING' THEN     -- it sorts last, so all messages wait
-        RETURN ARRAY[first.id];
+    IF first IS NOT NULL THEN
+        RETURN ARRAY[first];
     END IF;
-    SELECT m.id, m.position INTO waiting
-    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-    ORDER BY m.position LIMIT 1;
-    IF NOT FOUND OR @extschema@._inbox_first_in_line(declared, instance) < waiting.position THEN
-        RETURN '{}';
-    END IF;
-    RETURN ARRAY[waiting.id];
+    place := @extschema@._inbox_first_in_line(declared, instance);
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = place);
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -102,10 +84,6 @@ BEGIN
         AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
 END $$;
 
--- A complete instance has no claims to keep. It stays for a while, because somebody may have just asked for its id.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_retention() RETURNS interval
-LANGUAGE sql IMMUTABLE RETURN interval '1 hour';
-
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint)
 RETURNS text[]
 LANGUAGE plpgsql AS $$
@@ -116,30 +94,6 @@ BEGIN
         SELECT ARRAY['message ' || m.id] FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = first
         LIMIT 1);
-END $$;
-
--- When an operator closes an instance, its messages hold nothing back any more.
--- Access: operator.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_dissolve_line(instance bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.sequence_instance_id = instance;
-END $$;
-
--- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
--- stores a plain message, for which no successor waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
-BEGIN
-    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
-        RAISE WARNING USING
-            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
-            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
-            HINT = format('If it has a context, pass inbox_sequence(%L, context_id).',
-                @extschema@._inbox_shorten(declared.name));
-    END IF;
 END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
@@ -154,26 +108,18 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT p.n, CASE p.place WHEN 1 THEN 'READY' ELSE 'WAITING' END, p.place
-        FROM (
-            SELECT unnest(c.ns) AS n, line.last + generate_subscripts(c.ns, 1) AS place
-            FROM @extschema@._inbox_by_instance(instances, ns) AS c
-            CROSS JOIN LATERAL (
-                SELECT CASE
-                    WHEN count(*) = 0 THEN CASE WHEN NOT will_process THEN 0 END  -- nothing waits without one of these
-                    WHEN count(*) < 20 AND bool_and(m.state <> 'INCOMING') AND bool_or(m.holds_back)
-                    THEN greatest(max(m.position), (
-                        -- WAITING sorts last. Each further index condition would be tested for a whole page of entries.
-                        SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
-                        WHERE o.sequence_instance_id = c.instance AND (o.position > 0) IS TRUE
-                        ORDER BY o.state DESC, o.position DESC LIMIT 1))
-                END AS last
-                FROM (
-                    SELECT o.state, o.position, o.position > 0
-                        AND (declared.on_failure = 'block' OR o.next_attempt_at IS NOT NULL) AS holds_back
-                    FROM @extschema@.sequenced_message o
-                    -- Also FAILED and INCOMING.
-                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 20) AS m
-                OFFSET 0) AS line
-            WHERE line.last IS NOT NULL) AS p;
+        SELECT c.ns[r], CASE WHEN r = 1 AND NOT line.holds_back THEN 'READY' ELSE 'WAITING' END, line.last + r
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT greatest(0, l.last, l.last_failed) AS last, l.last IS NOT NULL OR l.is_blocked AS holds_back
+            FROM (
+                SELECT greatest(o.last_waiting, o.last_ready) AS last, NULL::bigint AS last_failed, false AS is_blocked
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_undecided
+                UNION ALL
+                SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
+                    CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
+                LIMIT 1) AS l) AS line
+        CROSS JOIN generate_subscripts(c.ns, 1) AS r
+        WHERE line.holds_back OR NOT will_process;
 END $$;

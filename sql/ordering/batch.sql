@@ -36,7 +36,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    needs_all boolean := @extschema@._inbox_always_has_instance(declared);
+    needs_all boolean := declared.ordering <> 'arrival';
     instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
@@ -77,26 +77,29 @@ BEGIN
     RETURN instances;
 END $$;
 
--- Updates each locked instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
--- message that was processed in it. Those that are not complete are open afterwards.
+-- Updates each instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
+-- message that was processed in it. A line that is not complete is open afterwards. Expects them to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
     declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
-DECLARE
-    expiry timestamptz := @extschema@._inbox_instance_expiry(declared);
 BEGIN
     IF complete <> '{}' THEN
         PERFORM @extschema@._inbox_close_instances(complete, @extschema@._inbox_closed_retention(declared));
-        touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
+        IF NOT @extschema@._inbox_has_positions(declared) THEN
+            touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
+        END IF;
     END IF;
-    UPDATE @extschema@.sequence_instance i SET
-        next_position = CASE
+    IF declared.ordering = 'arrival' THEN
+        UPDATE @extschema@.sequence_instance i
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = 'infinity'
+        WHERE i.id = ANY (touched);
+    ELSE
+        UPDATE @extschema@.sequence_instance i SET next_position = CASE
             WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id))
-        END,
-        state = 'OPEN', closed_at = NULL, closed_by_operator = false,
-        retain_until = CASE i.state WHEN 'OPEN' THEN i.retain_until ELSE expiry END
-    WHERE i.id = ANY (touched);
+        END
+        WHERE i.id = ANY (touched);
+    END IF;
 END $$;
 
 -- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
@@ -115,8 +118,9 @@ BEGIN
         WHERE (SELECT true FROM @extschema@.sequenced_message m
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
            OR instances[n] IS NULL AND contexts[n] IS NOT NULL
-              AND (SELECT i.state = 'OPEN' FROM @extschema@.sequence_instance i
-                  WHERE i.name = declared.name AND i.context_id = contexts[n]))
+              AND (SELECT i.state = 'OPEN'
+                  OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
+                   FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
     THEN
         RAISE SQLSTATE 'IB001';
     END IF;
@@ -126,44 +130,51 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts of a stream whose messages "ns" are a run: the first in line, and the waiting ones at the next
--- positions. Returns those messages and their records, the "successors" that they release with their instances, and the
--- instances that they leave "complete". It reads each line once, up to the successor. FAILED, INCOMING and SKIPPED sort
--- before WAITING, so any such message breaks the match. Positions are consecutive if each one is the same "shift" away
--- from its rank.
+-- Finds the contexts whose messages "ns" are a run: the only READY message, and the waiting ones that follow it. With
+-- position ordering, they must have the next positions. Returns those messages and their records, the "successors"
+-- that they release with their instances, and the lines that they leave "complete".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
-    instances bigint[], types text[], keys text[], INOUT ns integer[],
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
         SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
-            i.next_position IS NULL AND cardinality(line.ids) = c.length AS is_complete,
-            CASE
-                WHEN i.next_position IS NULL OR line.places[c.length + 1] - c.length = i.next_position
-                    THEN line.ids[c.length + 1]
+            i.next_position IS NULL AND cardinality(line.ids) = c.length AND NOT i.has_incoming AS is_complete,
+            CASE WHEN (line.places[c.length + 1] - c.length <> i.next_position) IS NOT TRUE
+                THEN line.ids[c.length + 1]
             END AS successor
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
         CROSS JOIN LATERAL (
-            SELECT o.next_position FROM @extschema@.sequence_instance o
-            WHERE o.id = c.instance AND (o.state = 'OPEN' AND o.processed_ahead = '{}') IS TRUE LIMIT 1) AS i
+            SELECT l.next_position, false AS has_incoming FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_undecided
+                AND (l.next_position IS NULL OR (l.last_skipped >= l.next_position) IS NOT TRUE)) IS TRUE
+            UNION ALL
+            SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND coalesce(
+                greatest(0, l.last_failed, l.last_skipped) < l.next_position,
+                declared.on_failure = 'skip' OR l.last_failed IS NULL)) IS TRUE
+            LIMIT 1) AS i
         CROSS JOIN LATERAL (
-            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, bool_and((
-                m.state = CASE m.rank WHEN 1 THEN 'READY' ELSE 'WAITING' END
-                AND (m.rank > c.length OR m.idempotence_id = keys[c.ns[m.rank]]
-                    AND m.message_type = types[c.ns[m.rank]])) IS TRUE) AS matches,
-                min(m.position - m.rank) AS least_shift,
-                max(m.position - m.rank) FILTER (WHERE m.rank <= c.length) AS greatest_shift
+            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
+                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
+                count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
-                SELECT o.id, o.state, o.position, o.message_type, o.idempotence_id,
-                    row_number() OVER (ORDER BY o.state, o.position ROWS CURRENT ROW) AS rank
-                FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = c.instance
-                  AND (o.position < i.next_position AND o.state IN ('FAILED', 'SKIPPED')) IS NOT TRUE
-                ORDER BY o.state, o.position LIMIT c.length + 1) AS m) AS line
-        WHERE line.matches AND line.least_shift = line.greatest_shift AND line.places[c.length] > 0
-          AND line.places[1] = coalesce(i.next_position, line.places[1]))
-    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o), array_agg(r.successor),
+                (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
+                    FROM @extschema@.sequenced_message o
+                 WHERE o.sequence_instance_id = c.instance AND o.state = 'READY' LIMIT 2)
+                UNION ALL
+                (SELECT o.id, o.position, o.message_type, o.idempotence_id,
+                     1 + row_number() OVER (ORDER BY o.position ROWS CURRENT ROW)
+                 FROM @extschema@.sequenced_message o
+                 WHERE o.sequence_instance_id = c.instance AND o.state = 'WAITING' LIMIT c.length)
+                ORDER BY rank) AS m) AS line
+        WHERE line.matches = c.length AND line.ready = 1 AND line.places[1] > 0
+          AND (line.places[2] <= line.places[1]) IS NOT TRUE
+          AND (i.next_position IS NULL
+              OR line.places[1] = i.next_position AND line.places[c.length] - c.length = i.next_position - 1))
+    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o),
+        array_agg(r.successor) FILTER (WHERE r.successor IS NOT NULL),
         array_agg(r.instance) FILTER (WHERE r.successor IS NOT NULL), array_agg(r.instance) FILTER (WHERE r.is_complete)
     INTO ns, records, successors, released, complete
     FROM run r;
@@ -191,21 +202,21 @@ BEGIN
     END LOOP;
 END $$;
 
--- Hands out stored messages: runs of a stream, or READY messages of a plain consumer. Returns the ones that it has
--- taken.
+-- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
+-- taken. Expects the instances to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
 RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    records bigint[];
-    runs    record;
-    passed  bigint[];
+    records  bigint[];
+    runs     record;
+    passed   bigint[];
+    instance bigint;
 BEGIN
     IF declared.name IS NULL THEN
-        -- The record of a failed message must not be locked before its claim, and one that this waited for may have
-        -- failed.
-        SELECT coalesce(array_agg(n), '{}'), array_agg(m.id) INTO ns, records
+        -- A failed message's record must not be locked before its claim, and one that this waited for may have failed.
+        SELECT array_agg(n), array_agg(m.id) INTO ns, records
         FROM unnest(ns) AS n
         CROSS JOIN LATERAL (
             SELECT o.id FROM @extschema@.sequenced_message o
@@ -213,16 +224,22 @@ BEGIN
               AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
             FOR UPDATE SKIP LOCKED) AS m;
         PERFORM @extschema@._inbox_hand_out_records(declared, records);
-        RETURN ns;
-    ELSIF NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
-        RETURN '{}';
+    ELSIF declared.ordering = 'conditions' THEN
+        SELECT r.* INTO ns, records FROM @extschema@._inbox_conditions_runs(declared, instances, types, keys, ns) AS r;
+        PERFORM @extschema@._inbox_hand_out_records(declared, records);
+        FOREACH instance IN ARRAY ARRAY(SELECT DISTINCT instances[n] FROM unnest(ns) AS n) LOOP
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance));
+        END LOOP;
+    ELSE
+        runs := @extschema@._inbox_find_runs(declared, instances, types, keys, ns);
+        ns := runs.ns;
+        passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
+        PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
+        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
+        PERFORM @extschema@._inbox_update_instances(
+            declared, passed, passed, runs.complete || @extschema@._inbox_completed_by_batch(declared, passed));
     END IF;
-    runs := @extschema@._inbox_find_runs(instances, types, keys, ns);
-    passed := ARRAY(SELECT instances[n] FROM unnest(runs.ns) AS n);
-    PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
-    PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
-    PERFORM @extschema@._inbox_update_instances(declared, passed, passed, runs.complete);
-    RETURN runs.ns;
+    RETURN coalesce(ns, '{}');
 END $$;
 
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.
@@ -233,7 +250,7 @@ RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now  timestamptz := clock_timestamp();
-    due  timestamptz := now - @extschema@._inbox_backdating();
+    due  timestamptz := CASE WHEN declared.ordering IS DISTINCT FROM 'conditions' THEN now END;     -- of a sure head
     used record;
 BEGIN
     IF 'PROCESSED' <> ANY (states) THEN
@@ -253,5 +270,8 @@ BEGIN
         PERFORM @extschema@._inbox_update_instances(
             declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
         PERFORM @extschema@._inbox_notify(used.ready);
+    END IF;
+    IF due IS NULL AND used.ready IS NOT NULL THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY(SELECT DISTINCT unnest(used.ready)));
     END IF;
 END $$;

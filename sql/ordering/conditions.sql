@@ -57,10 +57,10 @@ BEGIN
     END IF;
     RETURN (
         -- Not through the index of the type.
-        SELECT (array_agg(m.id ORDER BY m.created_at, m.id) FILTER (WHERE m.message_type = type))[1]
+        SELECT (array_agg(m.id ORDER BY coalesce(m.arrival_id, m.id)) FILTER (WHERE m.message_type = type))[1]
         FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
-          AND (m.state <> 'FAILED' OR m.next_attempt_at IS NOT NULL OR declared.on_failure = 'block'));
+          AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR declared.on_failure = 'block'));
 END $$;
 
 -- Returns why a message has to wait, or NULL.
@@ -88,7 +88,8 @@ BEGIN
     END IF;
     own := @extschema@._inbox_find_message(type, key, false);
     PERFORM FROM @extschema@.sequenced_message m
-    WHERE m.id = first AND own.sequence_instance_id = instance AND (own.created_at, own.id) <= (m.created_at, m.id);
+    WHERE m.id = first AND own.sequence_instance_id = instance
+      AND coalesce(own.arrival_id, own.id) <= coalesce(m.arrival_id, m.id);
     RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
 END $$;
 
@@ -169,36 +170,68 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
         SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
-        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        FROM (
+            SELECT array_agg(s ORDER BY s) AS ns, instances[s] AS instance,
+                jsonb_object_agg(types[s], s ORDER BY s DESC) AS first_of_type     -- of equal keys, the last counts
+            FROM unnest(ns) AS s WHERE instances[s] IS NOT NULL GROUP BY 2) AS c
         CROSS JOIN LATERAL (
-            SELECT ARRAY(
+            SELECT l.state, ARRAY(
                 SELECT (
                     SELECT CASE
                         WHEN count(p.has_passed) = count(*) THEN CASE
                             WHEN will_process THEN 'PROCESSED'
                             ELSE 'READY'
                         END
-                        WHEN count(p.has_passed) = 0 AND NOT will_process THEN 'WAITING'
+                        WHEN count(p.has_passed) = 0 AND NOT will_process AND l.state = 'OPEN' THEN 'WAITING'
                     END
                     FROM (
-                        SELECT coalesce(
-                            (SELECT true FROM unnest(c.ns) AS e (n)
-                                WHERE will_process AND e.n < u.n AND types[e.n] = o.type LIMIT 1),
-                            (SELECT true FROM @extschema@._inbox_instance_claim k
-                             WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
-                               AND k.processed_at IS NOT NULL LIMIT 1))
-                        FROM unnest((SELECT t.predecessors FROM @extschema@.sequence_message_type t
-                            WHERE t.message_type = types[u.n])) AS o (type)
+                        SELECT CASE WHEN will_process AND (c.first_of_type -> o.type)::integer < u.n THEN true ELSE (
+                            SELECT true FROM @extschema@._inbox_instance_claim k
+                            WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
+                              AND k.processed_at IS NOT NULL LIMIT 1)
+                        END
+                        FROM unnest((
+                            SELECT t.predecessors FROM @extschema@.sequence_message_type t
+                            WHERE t.message_type = types[u.n])
+                        ) AS o (type)
                         OFFSET 0) AS p (has_passed))
                 FROM unnest(c.ns) AS u (n)) AS states
             FROM @extschema@._inbox_line l
-            WHERE l.id = c.instance AND CASE
-                WHEN l.state <> 'OPEN' THEN false
-                WHEN will_process THEN l.is_empty
-                ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
-            END
+            WHERE l.id = c.instance
+              AND CASE WHEN will_process THEN l.is_empty ELSE declared.options = '{}' AND NOT l.has_undecided END
             LIMIT 1) AS plan
         WHERE array_position(plan.states, NULL) IS NULL;
+END $$;
+
+-- Finds the contexts whose messages "ns" are their first READY ones, and release none that would run before the last
+-- of them. Returns those messages and their records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_runs(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
+    OUT records bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(u.n), array_agg(u.id) INTO ns, records
+    FROM @extschema@._inbox_by_instance(instances, ns) AS c
+    CROSS JOIN LATERAL (
+        SELECT array_agg(m.id ORDER BY m.rank) AS ids, max(m.arrival) AS last, array_agg(DISTINCT m.type) AS types,
+            count(*) FILTER (WHERE m.key = keys[c.ns[m.rank]] AND m.type = types[c.ns[m.rank]]) AS matches
+        FROM (
+            SELECT o.id, o.message_type AS type, o.idempotence_id AS key, coalesce(o.arrival_id, o.id) AS arrival,
+                row_number() OVER (ORDER BY o.position, coalesce(o.arrival_id, o.id) ROWS CURRENT ROW) AS rank
+            FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = c.instance AND o.state = 'READY'
+            LIMIT cardinality(c.ns)) AS m) AS line
+    CROSS JOIN unnest(c.ns, line.ids) AS u (n, id)
+    WHERE line.matches = cardinality(c.ns) AND (
+        SELECT NOT l.has_retry AND (
+            (SELECT coalesce(w.arrival_id, w.id) < line.last FROM @extschema@.sequenced_message w
+             WHERE w.sequence_instance_id = l.id AND w.state = 'WAITING'
+             ORDER BY w.position, coalesce(w.arrival_id, w.id) LIMIT 1) IS NOT TRUE
+            OR declared.options = '{}' AND NOT EXISTS (
+                SELECT FROM unnest(line.types) AS t (name) WHERE (
+                    SELECT true FROM @extschema@._inbox_instance_claim k
+                    WHERE k.sequence_instance_id = l.id AND k.message_type = t.name AND k.processed_at IS NOT NULL
+                    LIMIT 1) IS NULL))
+        FROM @extschema@._inbox_line l WHERE l.id = c.instance);
 END $$;
 
 -- Of these instances, which store nothing, returns the complete ones.

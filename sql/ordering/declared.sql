@@ -5,15 +5,17 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RAISE undefined_object USING
         MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
-        HINT = 'Declare its sequence with inbox_declare_sequence().';
+        HINT = 'Declare its sequence with inbox_declare_sequence().'
+            || CASE kind WHEN 'sequence' THEN '' ELSE ' One without types needs ordering => ''arrival''.' END;
 END $$;
 
--- Keeps all declarations as they are until the transaction ends: inbox_declare_sequence() needs a conflicting lock. On
--- Citus, LOCK TABLE would involve all nodes.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS void
+-- Locks the table sequence_instance in ROW EXCLUSIVE mode, which keeps all declarations as they are until the
+-- transaction ends. Returns true. On Citus, LOCK TABLE would involve all nodes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+    RETURN true;
 END $$;
 
 -- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
@@ -25,7 +27,8 @@ BEGIN
     IF sequence IS NULL THEN
         RETURN NULL;
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence FOR SHARE;
+        -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
     END IF;
     SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence;
     RETURN declared;

@@ -1,19 +1,5 @@
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
--- Returns the position that the producer has given a message, if the ordering uses it. Raises an error unless it is
--- valid.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_given_position(declared @extschema@.sequence_type, place bigint)
-RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF declared.ordering IS DISTINCT FROM 'position' THEN
-        RETURN NULL;
-    ELSIF (place BETWEEN 1 AND 9223372036854775806) IS NOT TRUE THEN
-        PERFORM @extschema@._inbox_check_position(declared.name, place);
-    END IF;
-    RETURN place;
-END $$;
-
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
 
@@ -22,32 +8,35 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequ
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
--- Prepares a locked instance for a message that will be stored in it.
+-- Prepares an instance for a message that will be stored in it, and saves what _inbox_decide() has changed. Expects
+-- the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN CASE declared.ordering WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance) ELSE instance END;
+    RETURN CASE declared.ordering
+        WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance)
+        WHEN 'position' THEN @extschema@._inbox_position_save_start(declared, instance)
+        ELSE instance
+    END;
 END $$;
 
--- Whether a message may run: the decision is process, buffered or rejected. A message that "is_new" gets its place
--- first.
+-- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
+-- goes to the end of the line. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
-    INOUT place bigint, is_new boolean,
+    INOUT place bigint,
     OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
-        IF instance.id IS NOT NULL THEN
-            place := CASE
-                WHEN is_new THEN @extschema@._inbox_place_in_line(
-                    instance.id, @extschema@._inbox_find_message(type, key, false))
-                ELSE place
-            END;
-            reason := @extschema@._inbox_arrival_blocker(declared, instance, place);
+        place := coalesce(
+            place, CASE WHEN instance.id IS NOT NULL THEN @extschema@._inbox_end_of_line(instance.id) END);
+        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        THEN
+            reason := 'waits for an earlier message of its context';
         END IF;
     WHEN 'conditions' THEN
         reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
@@ -75,85 +64,6 @@ BEGIN
     END IF;
 END $$;
 
--- Saves what _inbox_decide() has changed in an instance, if the message may run but is stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_save_instance(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
-RETURNS void
-LANGUAGE sql AS $$ SELECT @extschema@._inbox_position_save_start(declared, instance) $$;
-
--- Locks the context of a new message, claims it and decides on it. Returns what _inbox_decide() returns, or the
--- decision duplicate. If the caller "will_process" the message as soon as it may run, its claim is marked as processed
--- right away.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
-    declared @extschema@.sequence_type, context text, type text, key text, given_place bigint, will_process boolean,
-    OUT instance @extschema@.sequence_instance, OUT place bigint, OUT decision text, OUT reason text,
-    OUT rejected_because text)
-LANGUAGE plpgsql AS $$
-DECLARE
-    line    record;
-    verdict record;
-BEGIN
-    decision := 'duplicate';
-    IF declared.ordering = 'arrival' THEN
-        line := @extschema@._inbox_arrival_claim(declared, context, type, key);
-        IF NOT line.is_claimed THEN
-            RETURN;
-        END IF;
-        verdict := @extschema@._inbox_decide(declared, line.instance, type, key, NULL, true);
-    ELSIF @extschema@._inbox_is_claimed(declared, type, key) THEN     -- a duplicate needs no lock
-        RETURN;
-    ELSE
-        IF @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
-        END IF;
-        verdict := @extschema@._inbox_decide(
-            declared, @extschema@._inbox_lock_context(declared, context), type, key, given_place, true);
-        IF NOT @extschema@._inbox_insert_claim(declared, type, key, (verdict.instance).id,
-            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
-        THEN
-            RETURN;
-        END IF;
-    END IF;
-    instance := verdict.instance;
-    place := verdict.place;
-    decision := verdict.decision;
-    reason := verdict.reason;
-    rejected_because := verdict.rejected_because;
-END $$;
-
--- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
-    OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(
-        message.message_type, message.idempotence_id, false);
-    first_context text;
-    here          @extschema@.sequence_instance;
-BEGIN
-    stored := known.id;
-    instance := known.sequence_instance_id;
-    IF declared.ordering = 'arrival' THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i
-        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
-        released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
-        RETURN;
-    END IF;
-    instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
-    SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
-    IF first_context IS DISTINCT FROM context THEN
-        SELECT i.* INTO here FROM @extschema@.sequence_instance i
-        WHERE i.name = declared.name AND i.context_id = context;
-        instance := coalesce(instance, here.id);
-        IF declared.ordering = 'position' THEN
-            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
-        END IF;
-        reason := coalesce('the message was received in context "' || first_context || '"', reason);
-    END IF;
-    released := @extschema@._inbox_stores(instance, 'READY');
-END $$;
-
 -- Where a failure stands. "known" is the record that the message already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
@@ -165,7 +75,9 @@ BEGIN
         SELECT p.* INTO place, rejected_because
         FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
     ELSIF declared.ordering = 'arrival' THEN
-        place := @extschema@._inbox_place_in_line(instance.id, known);
+        place := coalesce(
+            CASE WHEN known.sequence_instance_id = instance.id THEN known.position END,
+            @extschema@._inbox_end_of_line(instance.id));
         IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
             PERFORM @extschema@._inbox_reopen(declared, instance);
         END IF;
@@ -213,11 +125,10 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
 END $$;
 
--- How long a complete instance is kept.
+-- How long a complete instance is kept. An empty line has no claims, but somebody may have just asked for its id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
 LANGUAGE sql IMMUTABLE AS $$
-SELECT CASE (declared).ordering WHEN 'arrival' THEN @extschema@._inbox_arrival_retention()
-    ELSE (declared).retention END $$;
+SELECT CASE (declared).ordering WHEN 'arrival' THEN '1 hour' ELSE (declared).retention END $$;
 
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
 -- search_path of its user, so this one sets its own.
@@ -234,31 +145,35 @@ BEGIN
     END;
 END $$;
 
--- Call this whenever a message of a locked instance has passed. Marks the messages that waited for it as READY, or
--- closes the instance if it is complete. Returns whether a message is READY.
+-- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
+-- is complete. Returns whether a message is READY. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_stored boolean;
+    has_stored boolean := instance.id IS NOT NULL AND @extschema@._inbox_stores(instance.id);
     ready      bigint[];
 BEGIN
     IF instance.id IS NULL THEN
         RETURN false;
     ELSIF declared.ordering = 'position' THEN
-        instance := @extschema@._inbox_advance(declared, instance, processed);
+        instance := @extschema@._inbox_advance(declared, instance, processed, has_stored);
     END IF;
-    has_stored := @extschema@._inbox_stores(instance.id);
     IF has_stored AND @extschema@._inbox_stores(instance.id, 'WAITING') THEN
         ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
         IF ready <> '{}' THEN
-            RETURN @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
+            PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
+            RETURN true;
         END IF;
     ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    RETURN has_stored AND @extschema@._inbox_stores(instance.id, 'READY');
+    IF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY[instance.id]);
+        RETURN true;
+    END IF;
+    RETURN false;
 END $$;
 
 -- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
@@ -296,18 +211,15 @@ BEGIN
         last_error = coalesce(m.last_error, reason),
         next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
     WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
-    IF declared.ordering = 'arrival' THEN
-        PERFORM @extschema@._inbox_dissolve_line(instance);
+    IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
+        UPDATE @extschema@.sequenced_message m SET position = NULL
+        WHERE m.sequence_instance_id = instance AND m.state <> 'READY';
     END IF;
     UPDATE @extschema@.sequence_instance i SET
         state = new_state, closed_at = now, closed_by_operator = by_operator,
         retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
     WHERE i.id = instance;
 END $$;
-
--- Whether a message that need not wait has an instance, too.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_always_has_instance(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering <> 'arrival' $$;
 
 -- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
 -- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
@@ -324,7 +236,7 @@ BEGIN
         SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
         WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(declared, instances, types, positions, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process)
         WHERE declared.ordering = 'position'
         UNION ALL
         SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
@@ -335,6 +247,12 @@ END $$;
 -- Which instances such a plan has completed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
 RETURNS bigint[]
-LANGUAGE sql AS $$
-SELECT CASE (declared).ordering
-    WHEN 'conditions' THEN @extschema@._inbox_conditions_completed(declared, instances) END $$;
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'conditions' THEN
+        RETURN @extschema@._inbox_conditions_completed(declared, instances);
+    END IF;
+    RETURN ARRAY(
+        SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
+        WHERE declared.required_types <> '{}' AND @extschema@._inbox_position_is_complete(declared, i.id));
+END $$;

@@ -1,28 +1,9 @@
 -- Housekeeping of instances and stored messages.
 -- Access: operator.
 
--- Deletes the expired dead letters of plain consumers. Returns their number.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_dead_letters(batch_size integer) RETURNS bigint
-LANGUAGE plpgsql AS $$
-DECLARE
-    failed_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
-    removed       bigint;
-BEGIN
-    -- The index can answer the first line.
-    DELETE FROM @extschema@.sequenced_message m
-    WHERE m.id = ANY (ARRAY(
-        SELECT o.id FROM @extschema@.sequenced_message o
-        WHERE o.sequence_instance_id IS NULL AND o.state = 'FAILED' AND o.position IS NULL
-          AND o.created_at < failed_before
-          AND o.state_changed_at < failed_before AND o.next_attempt_at IS NULL
-        LIMIT batch_size
-        FOR UPDATE SKIP LOCKED));
-    GET DIAGNOSTICS removed = ROW_COUNT;
-    RETURN removed;
-END $$;
-
--- The instance of a stream may never be deleted, so its old messages expire one by one: dead letters that hold nothing
--- back, and the error texts of skipped messages, which can contain personal data. Returns the number of changes.
+-- Deletes the expired dead letters of plain consumers. The instance of a stream may never be deleted, so its old
+-- messages expire one by one, too: dead letters that hold nothing back, and the error texts of skipped messages, which
+-- can contain personal data. Returns the number of changes. Locks only records, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -31,18 +12,20 @@ DECLARE
 BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
-        -- With the next line, the predicate of the index.
-        WHERE m.state_changed_at < ended_before AND isfinite(m.state_changed_at)
-          AND (m.state = 'FAILED' AND m.next_attempt_at IS NULL
+        WHERE m.state_changed_at < ended_before
+          AND isfinite(m.state_changed_at)     -- with the next two lines, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at)
               OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
-          AND (m.state = 'SKIPPED' OR (
-              SELECT m.position < i.next_position
-                  OR m.rejected AND (m.rejected_because = 'position_taken' OR NOT EXISTS (
-                  SELECT FROM @extschema@.sequenced_message w
-                  WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+          AND (m.state = 'SKIPPED' OR m.sequence_instance_id IS NULL OR (
+              SELECT CASE s.ordering
+                  WHEN 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
+                  ELSE m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken'
+                      OR NOT EXISTS (
+                          SELECT FROM @extschema@.sequenced_message w
+                          WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              END
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND s.ordering = 'position'
-                AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
@@ -74,9 +57,8 @@ BEGIN
               WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND (
-                  m.state IN ('WAITING', 'READY', 'INCOMING')
-                      OR m.state = 'FAILED' AND m.state_changed_at > failed_before))
+              WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED'
+                AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state_changed_at > failed_before))
         LIMIT batch_size);
 END $$;
 
@@ -130,6 +112,7 @@ BEGIN
         JOIN @extschema@.sequence_instance i ON i.name = s.name
         WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
           AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+          AND (SELECT true FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = s.name) IS NULL
         LIMIT batch_size
         FOR UPDATE OF i SKIP LOCKED
     LOOP
@@ -168,7 +151,6 @@ BEGIN
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_dead_letters(batch_size),
-        @extschema@._inbox_remove_leftovers(batch_size))
-        >= batch_size OR more;
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
+        OR more;
 END $$;

@@ -12,16 +12,21 @@ BEGIN
 END $$;
 
 -- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
--- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Returns NULL
--- if the instance does not exist.
+-- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Each version
+-- of the row slows down the next call, so a local setting spares repeated UPDATEs. Returns NULL if there is no such
+-- row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
+    mark   text := '@extschema@.' || instance;
     locked @extschema@.sequence_instance;
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state
-    WHERE i.id = instance
-    RETURNING i.* INTO locked;
+    IF current_setting('inbox.locked_instance', true) = mark THEN
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
+    ELSIF instance IS NOT NULL THEN
+        UPDATE @extschema@.sequence_instance i SET state = i.state WHERE i.id = instance RETURNING i.* INTO locked;
+        mark := set_config('inbox.locked_instance', mark, true);
+    END IF;
     RETURN locked;
 END $$;
 
@@ -76,20 +81,22 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Returns the instance of a context if another transaction has locked it, and keeps it from being deleted. Otherwise,
--- locks it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_busy_instance(sequence text, context text) RETURNS bigint
+-- Locks the instance of a context, unless a running handler has: then it "is_busy", and only kept from being deleted.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_context(
+    declared @extschema@.sequence_type, context text, OUT instance @extschema@.sequence_instance, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
-DECLARE
-    instance bigint;
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context
     FOR NO KEY UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
-        SELECT i.id INTO instance FROM @extschema@.sequence_instance i
-        WHERE i.name = sequence AND i.context_id = context FOR KEY SHARE;
+        SELECT i.* INTO instance FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context
+        FOR KEY SHARE;
     END IF;
-    RETURN instance;
+    is_busy := instance.id IS NOT NULL;
+    IF NOT is_busy THEN
+        instance := @extschema@._inbox_lock_context(declared, context);
+    END IF;
 END $$;
 
 -- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
@@ -138,7 +145,9 @@ DECLARE
     now    timestamptz := clock_timestamp();
     expiry timestamptz := now + retention;
 BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = 'CLOSED', closed_at = now, retain_until = expiry
+    UPDATE @extschema@.sequence_instance i SET
+        state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),
+        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END
     WHERE i.id = ANY (instances);
 END $$;
 

@@ -11,22 +11,24 @@ END $$;
 
 -- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
 -- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
--- that the instance has a READY message.
+-- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
     declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance,
-    place bigint, decision text, reason text, rejected_because text, will_process boolean, OUT stored bigint,
-    OUT released boolean)
+    instance @extschema@.sequence_instance, place bigint,
+    decision text, reason text, rejected_because text, is_stored boolean, will_process boolean,
+    OUT stored bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
 BEGIN
-    IF @extschema@._inbox_has_line(declared) THEN
+    IF is_stored AND @extschema@._inbox_has_line(declared) THEN
         old := (@extschema@._inbox_find_message(
             message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL THEN
+        IF coalesce(old, instance.id) IS NOT NULL
+            AND (is_stored OR current_setting('transaction_isolation') <> 'read committed')
+        THEN
             PERFORM @extschema@._inbox_resolve_failure(
                 message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
@@ -34,7 +36,9 @@ BEGIN
     ELSE
         message.sequence_instance_id := instance.id;
         message.position := place;
-        message.state := CASE decision WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' ELSE 'FAILED' END;
+        message.state := CASE decision
+            WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
+        END;
         IF decision = 'rejected' THEN
             message.rejected_because := rejected_because;
             message.last_error := reason;
@@ -42,132 +46,175 @@ BEGIN
                 declared, message.message_type, message.idempotence_id, instance.id);
         ELSIF decision = 'buffered' THEN
             instance := @extschema@._inbox_reopen(declared, instance);
-        ELSE
-            PERFORM @extschema@._inbox_save_instance(declared, instance);
+        ELSIF decision = 'process' THEN
+            instance := @extschema@._inbox_open_line(declared, instance);
         END IF;
         stored := @extschema@._inbox_store_message(message, payload);
-        released := @extschema@._inbox_stores(instance.id, 'READY');
     END IF;
     IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
         PERFORM @extschema@._inbox_message_has_passed(old);
     END IF;
 END $$;
 
--- Gives the INCOMING messages of a locked instance their places, in the order of their arrival.
+-- Returns the first INCOMING messages of an instance, or with NULL, all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_incoming(line bigint, at_most integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(SELECT m.id FROM @extschema@._inbox_incoming m WHERE m.instance = line ORDER BY m.arrival
+        LIMIT at_most);
+END $$;
+
+-- Gives the first INCOMING messages their places, by default all. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, incoming bigint[] DEFAULT NULL)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
+    stored  bigint;
     message @extschema@.sequenced_message;
     verdict record;
 BEGIN
-    IF NOT @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+    incoming := coalesce(incoming, @extschema@._inbox_first_incoming(instance.id, NULL));
+    IF incoming = '{}' THEN
         RETURN instance;
     END IF;
     instance := @extschema@._inbox_open_line(declared, instance);
-    FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'INCOMING'
-        ORDER BY m.id + 0     -- not through the primary key
-    LOOP
+    FOREACH stored IN ARRAY incoming LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
         verdict := @extschema@._inbox_decide(
-            declared, instance, message.message_type, message.idempotence_id, message.position, true);
+            declared, instance, message.message_type, message.idempotence_id, message.position);
         instance := verdict.instance;
         PERFORM @extschema@._inbox_accept(
-            declared, message, message.payload,
-            verdict.instance, verdict.place, verdict.decision, verdict.reason, verdict.rejected_because, false);
+            declared, @extschema@._inbox_without_content(message), NULL, instance, verdict.place, verdict.decision,
+            verdict.reason, verdict.rejected_because, false, false);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
 
+-- Does the same for a call on one message, or returns NULL if there are more than 100. Polls settle such a backlog in
+-- parts, so that no call runs into its statement_timeout for ever.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_few(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    incoming bigint[];
+BEGIN
+    IF instance.id IS NULL OR NOT @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        RETURN instance;
+    END IF;
+    incoming := @extschema@._inbox_first_incoming(instance.id, 101);
+    RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
+END $$;
+
 -- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
--- rejects it, or NULL if another transaction has claimed it.
+-- rejects it, or NULL if another transaction has claimed it. Expects the instance to be locked, and takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
+    place   bigint := message.position;
     verdict record;
 BEGIN
-    IF message.rejected AND message.position IS NULL AND @extschema@._inbox_has_positions(declared) THEN
+    IF message.rejected AND place IS NULL AND @extschema@._inbox_has_positions(declared) THEN
         RETURN 'position_unknown';
-    ELSIF coalesce(@extschema@._inbox_sequence_of(message.message_type) <> declared.name, message.invalid IS NULL
-        OR NOT @extschema@._inbox_is_untyped(declared))
+    ELSIF coalesce(
+        @extschema@._inbox_sequence_of(message.message_type) <> declared.name,
+        message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared))
     THEN
         RETURN 'type_undeclared';
     ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN
         RETURN NULL;
+    ELSIF declared.ordering = 'arrival' AND declared.on_failure = 'skip'
+        AND @extschema@._inbox_is_dead(message.state, message.next_attempt_at)
+    THEN
+        place := NULL;     -- the line has gone on without it
     END IF;
 
     verdict := @extschema@._inbox_decide(
-        declared, instance, message.message_type, message.idempotence_id, message.position, false);
+        declared, @extschema@._inbox_open_line(declared, instance), message.message_type, message.idempotence_id,
+        place);
     IF verdict.decision = 'rejected' THEN
         PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
         RETURN verdict.rejected_because;
-    ELSIF verdict.decision = 'buffered' THEN
-        UPDATE @extschema@.sequenced_message m
-        SET state = 'WAITING', next_attempt_at = NULL, rejected = false, rejected_because = NULL, state_changed_at = now
+    ELSIF verdict.decision = 'buffered' OR verdict.place IS DISTINCT FROM message.position THEN
+        UPDATE @extschema@.sequenced_message m SET
+            state = 'WAITING', position = verdict.place, next_attempt_at = NULL, rejected = false,
+            rejected_because = NULL, state_changed_at = now
         WHERE m.id = message.id;
-        PERFORM @extschema@._inbox_reopen(declared, instance);
-    ELSE
+        PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+    END IF;
+    IF verdict.decision = 'process' THEN
         PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], message.next_attempt_at);
     END IF;
     RETURN 'requeued';
 END $$;
 
--- Does the same without waiting for a transaction that has the message in flight.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
-RETURNS text
+-- Returns the retries of these instances that are due, in order, and at most 100 of each.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[]) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    old_timeout text;
-    outcome     text;
+    now timestamptz := clock_timestamp();
 BEGIN
-    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
-    outcome := @extschema@._inbox_requeue(declared, instance, message);
-    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
-    RETURN outcome;
-EXCEPTION
-    WHEN lock_not_available THEN
-        RETURN NULL;
+    RETURN ARRAY(
+        SELECT r.id FROM (SELECT DISTINCT unnest(instances)) AS i (id) CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@._inbox_retries o WHERE o.instance = i.id AND (o.next_attempt_at <= now) IS TRUE
+            ORDER BY o.position, o.id + 0 LIMIT 100) AS r);
 END $$;
 
--- Decides on everything in a locked instance that is due but not READY: incoming messages and retries.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
-RETURNS @extschema@.sequence_instance
+-- Requeues retries. Those that the sequence rejects become dead letters. Expects their instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue_all(declared @extschema@.sequence_type, retries bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
+    retry   bigint;
     message @extschema@.sequenced_message;
     outcome text;
 BEGIN
-    instance := @extschema@._inbox_settle(declared, instance);
-    IF NOT @extschema@._inbox_stores(instance.id, 'FAILED') THEN
-        RETURN instance;
-    END IF;
-    FOR message IN
-        SELECT m.* FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'FAILED'
-          AND (m.next_attempt_at <= now) IS TRUE     -- in this form, not through the index of all due messages
-        ORDER BY m.position, m.created_at
-    LOOP
-        outcome := @extschema@._inbox_try_requeue(declared, instance, message);
+    FOREACH retry IN ARRAY retries LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
+        CONTINUE WHEN message.state IS DISTINCT FROM 'FAILED';
+        outcome := @extschema@._inbox_requeue(
+            declared, @extschema@._inbox_lock_instance(message.sequence_instance_id), message);
         IF outcome <> 'requeued' THEN
             UPDATE @extschema@.sequenced_message m
-                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome WHERE m.id = message.id;
-            -- With on_failure => 'skip', it holds nothing back any more.
-            PERFORM @extschema@._inbox_message_has_passed(instance.id);
+                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome
+            WHERE m.id = retry;
+            -- It may hold nothing back any more.
+            PERFORM @extschema@._inbox_message_has_passed(message.sequence_instance_id);
         END IF;
     END LOOP;
-    RETURN CASE WHEN FOUND THEN @extschema@._inbox_lock_instance(instance.id) ELSE instance END;
 END $$;
 
--- Hands out a stored message that the caller has claimed: it counts as processed when this transaction commits. Returns
--- NULL if there is no such message. For "with_time", see _inbox_mark_processed().
+-- Does the same, but leaves out a message that another transaction has in flight. Halving finds that one with few
+-- subtransactions: above 64, every snapshot on the server gets slower.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, retries bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    half        integer := cardinality(retries) / 2;
+    old_timeout text;
+BEGIN
+    IF retries <> '{}' THEN
+        -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = ANY (retries) FOR UPDATE NOWAIT;
+        old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+        PERFORM @extschema@._inbox_requeue_all(declared, retries);
+        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    END IF;
+EXCEPTION
+    WHEN lock_not_available THEN
+        IF half > 0 THEN
+            PERFORM @extschema@._inbox_try_requeue(declared, retries[:half]);
+            PERFORM @extschema@._inbox_try_requeue(declared, retries[half + 1:]);
+        END IF;
+END $$;
+
+-- Hands out a stored message: it counts as processed when this transaction commits. Returns NULL if there is no such
+-- message. For "with_time", see _inbox_mark_processed(): a plain retry needs the time, so that a late inbox_fail()
+-- cannot bring it back. Expects the claim, and the instance to be locked. Locks the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
@@ -179,7 +226,8 @@ BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
         PERFORM @extschema@._inbox_mark_processed(
-            declared, message.message_type, message.idempotence_id, message.created_at, with_time);
+            declared, message.message_type, message.idempotence_id, message.created_at,
+            with_time OR instance.id IS NULL AND message.state = 'FAILED');
         PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
         PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
@@ -200,68 +248,42 @@ BEGIN
             'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
--- Stores the failure of a message whose claim the caller has deleted. "known" is the record that it already has.
+-- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. "known" is the record that
+-- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea,
-    known @extschema@.sequenced_message, error text, retry_after interval, failures integer)
+    known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    stand record;
+    stand record := @extschema@._inbox_place_failure(declared, instance, message, known);
 BEGIN
-    message.next_attempt_at := clock_timestamp() + retry_after;
-    stand := @extschema@._inbox_place_failure(declared, instance, message, known);
+    message.state := 'FAILED';
     message.sequence_instance_id := instance.id;
     message.position := stand.place;
     message.rejected_because := stand.rejected_because;
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
-    message.attempts := failures;
-    message.last_error := error;
-    PERFORM @extschema@._inbox_store_failure(message, payload);
+    PERFORM @extschema@._inbox_store_message(message, payload);
     IF instance.id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    -- It has failed in another context before.
     IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
+        -- It has failed in another context before.
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
-    PERFORM @extschema@._inbox_count(
-        CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
-END $$;
-
--- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
--- is already processed or skipped, or if another instance has accepted it since.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    error text, retry_after interval)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    type   text := message.message_type;
-    key    text := message.idempotence_id;
-    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
-    is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
-    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
-    claim  record;
-BEGIN
-    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
-        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
-    IF claim.is_deleted THEN
-        PERFORM @extschema@._inbox_write_failure(
-            declared, instance, message, payload, known, error, retry_after,
-            coalesce(known.attempts, claim.failures, 0) + 1);
-    ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
-        PERFORM @extschema@._inbox_raise_processed_here(key);
+    IF message.errors IS NOT NULL THEN
+        PERFORM @extschema@._inbox_count(
+            CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
     END IF;
-    RETURN claim.is_deleted;
 END $$;
 
 -- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
--- plain consumer.
+-- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
+    stored bigint, needs_all boolean DEFAULT true,
+    OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
     OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -270,11 +292,11 @@ BEGIN
     END IF;
     LOOP
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        -- It has not moved while this waited for the lock.
-        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved during the wait
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
-        instance := @extschema@._inbox_settle(declared, instance);
+        instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
+            CASE WHEN needs_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
     END LOOP;
     message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;

@@ -1,25 +1,22 @@
 -- Ordering by position. dispatch.sql lists the questions that an ordering answers.
 
--- Position ordering: raises an error unless the position is valid. The highest bigint is not, because next_position
--- must be able to pass each position.
+-- The highest bigint is no position, because next_position must be able to pass each one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_position(place bigint) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN place BETWEEN 1 AND 9223372036854775806;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF place IS NULL THEN
-        RAISE null_value_not_allowed USING
-            MESSAGE = 'position must not be null',
+    IF @extschema@._inbox_is_position(place) IS NOT TRUE THEN
+        RAISE USING
+            ERRCODE = CASE WHEN place IS NULL THEN 'null_value_not_allowed' ELSE 'invalid_parameter_value' END,
+            MESSAGE = 'position must ' || CASE
+                WHEN place IS NULL THEN 'not be null'
+                WHEN place < 1 THEN 'be at least 1: ' || place
+                ELSE 'be at most 9223372036854775806: ' || place
+            END,
             DETAIL = format('Sequence "%s" is ordered by position.', sequence),
             HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
-    ELSIF place < 1 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at least 1: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
-    ELSIF place > 9223372036854775806 THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('position must be at most 9223372036854775806: %s', place),
-            format('Sequence "%s" is ordered by position.', sequence),
-            'Pass 1, 2, 3 ... for the messages of a sequence instance.');
     END IF;
 END $$;
 
@@ -35,14 +32,16 @@ LANGUAGE sql IMMUTABLE RETURN (
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees. The message may still turn out to
--- be a duplicate, so this does not save the start.
+-- With the option startAnywhere, a context starts at the first position that it sees, and while it is recorded, at the
+-- highest. The message may still turn out to be a duplicate, so this does not save the start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
+    IF @extschema@._inbox_is_recording(declared) THEN
+        instance.next_position := greatest(instance.next_position, place);
+    ELSIF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
         AND instance.processed_ahead = '{}'
     THEN
         PERFORM FROM @extschema@.sequenced_message m
@@ -55,15 +54,18 @@ BEGIN
     RETURN instance;
 END $$;
 
+-- Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
-RETURNS void
+RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF 'startAnywhere' = ANY (declared.options) THEN
-        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position
+    IF 'startAnywhere' = ANY (declared.options) OR declared.recording_until IS NOT NULL THEN
+        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position,
+            skipped_positions = i.skipped_positions + multirange(int8range(i.next_position, instance.next_position))
         WHERE i.id = instance.id AND i.next_position < instance.next_position;
     END IF;
+    RETURN instance;
 END $$;
 
 -- Returns why a message cannot have its position, or NULL if it can.
@@ -108,8 +110,8 @@ BEGIN
         RETURN;
     END IF;
     PERFORM @extschema@._inbox_check_position(instance.name, place);
-    instance := @extschema@._inbox_position_start(declared, instance, place);
-    PERFORM @extschema@._inbox_position_save_start(declared, instance);
+    instance := @extschema@._inbox_position_save_start(
+        declared, @extschema@._inbox_position_start(declared, instance, place));
     IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place)
         IS NOT NULL
     THEN
@@ -145,39 +147,43 @@ BEGIN
 END $$;
 
 -- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
--- rejected message finishes none: its position may belong to another one.
+-- rejected message finishes none: its position may belong to another one. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint, has_stored boolean)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     next  bigint := instance.next_position;
-    ahead int8multirange := CASE instance.processed_ahead WHEN '{}' THEN '{}'
-        ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead) END;
+    done  int8multirange := CASE instance.processed_ahead
+        WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead)
+    END;
+    ahead int8multirange;
 BEGIN
     IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
-        SELECT greatest(next, processed, max(m.position)) INTO next
-        FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING';
+        SELECT greatest(next, processed, l.last_waiting) INTO next FROM @extschema@._inbox_line l
+        WHERE l.id = instance.id;
     END IF;
-    IF processed < 9223372036854775807 THEN
-        ahead := ahead + multirange(int8range(processed, processed, '[]'));
+    IF @extschema@._inbox_is_position(processed) THEN
+        done := done + multirange(int8range(processed, processed, '[]'));
     END IF;
     LOOP
-        next := lower(multirange(int8range(next, NULL)) - ahead);
-        EXIT WHEN next = 9223372036854775807 OR NOT EXISTS (
+        next := lower(multirange(int8range(next, NULL)) - done);
+        EXIT WHEN next = 9223372036854775807 OR NOT has_stored;
+        EXIT WHEN NOT EXISTS (
             SELECT FROM @extschema@.sequenced_message m
             WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next
               AND NOT m.rejected
-              AND (m.state = 'SKIPPED' OR declared.on_failure = 'skip' AND m.next_attempt_at IS NULL));
+              AND (m.state = 'SKIPPED'
+                  OR declared.on_failure = 'skip' AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)));
         next := next + 1;
     END LOOP;
 
-    ahead := ahead * multirange(int8range(next, NULL));
+    ahead := done * multirange(int8range(next, NULL));
     instance.next_position := next;
     instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
-    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead
-    WHERE i.id = instance.id;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead,
+        skipped_positions = i.skipped_positions + multirange(int8range(least(i.next_position, next), next)) - done
+    WHERE i.id = instance.id AND (processed IS NOT NULL OR i.next_position <> next);
     RETURN instance;
 END $$;
 
@@ -226,8 +232,7 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], ns integer[],
-    will_process boolean)
+    instances bigint[], positions bigint[], ns integer[], will_process boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -252,6 +257,6 @@ BEGIN
         CROSS JOIN unnest(c.ns) AS u (n)
         WHERE line.fits AND (
             SELECT bool_and(
-                positions[c.ns[r]] - r = positions[c.ns[1]] - 1 AND types[c.ns[r]] <> ALL (declared.required_types))
+                positions[c.ns[r]] - r = positions[c.ns[1]] - 1)
             FROM generate_subscripts(c.ns, 1) AS r);
 END $$;

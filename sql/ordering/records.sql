@@ -1,16 +1,6 @@
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
--- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
-
--- The next_attempt_at of a READY or INCOMING message is backdated by this much, so that a clock that is set back cannot
--- hide it.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_backdating() RETURNS interval
-LANGUAGE sql IMMUTABLE RETURN interval '100 years';
-
--- Since when a message is really due.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_at(
-    state text, next_attempt_at timestamptz, state_changed_at timestamptz)
-RETURNS timestamptz
-LANGUAGE sql IMMUTABLE RETURN CASE WHEN state IN ('READY', 'INCOMING') THEN state_changed_at ELSE next_attempt_at END;
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call. If its is_tombstone is
+-- NULL, the caller does not know the content.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
     type text, key text, place bigint, message_key bytea, headers jsonb)
@@ -33,6 +23,10 @@ RETURNS @extschema@.sequenced_message
 LANGUAGE sql AS $$
 SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_size(payload bytea, message_key bytea, headers jsonb) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN coalesce(octet_length(payload), 0)::bigint + coalesce(octet_length(message_key), 0)
+    + coalesce(octet_length(headers::text), 0);
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -44,126 +38,81 @@ BEGIN
     RETURN message;
 END $$;
 
--- Announces that these instances have READY messages.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_notify(instances bigint[]) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF @extschema@._inbox_read_setting('notify')::boolean THEN
-        PERFORM pg_notify('sequential_inbox', i.id::text) FROM unnest(instances) AS i (id) WHERE i.id IS NOT NULL;
-    END IF;
-END $$;
-
--- Stores a message in its state. A message that has failed before keeps its record, with its attempts.
+-- Stores a message in its state, and ends its lease. If it has a record, that keeps the fields that the message lacks,
+-- and gets its "errors" in addition. Expects the claim, and unless the message is INCOMING, the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    now    timestamptz := clock_timestamp();
-    due    timestamptz := CASE
-        WHEN message.state IN ('READY', 'INCOMING') THEN now - @extschema@._inbox_backdating()
-    END;
-    stored bigint;
+    now     timestamptz := clock_timestamp();
+    keeps   boolean := message.is_tombstone IS NULL;
+    is_last boolean := message.state = 'READY' AND message.sequence_instance_id IS NOT NULL
+        AND @extschema@._inbox_stores(message.sequence_instance_id, 'READY');
+    stored  bigint;
 BEGIN
-    PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
-    INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, last_error,
-         next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone)
-    VALUES
-        (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
-         message.rejected_because IS NOT NULL, message.rejected_because, message.last_error,
-         due, now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE)
+    IF message.invalid IS NULL AND @extschema@._inbox_size(new_payload, message.message_key, message.headers) > 1048576
+    THEN
+        PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
+    END IF;
+    INSERT INTO @extschema@.sequenced_message AS m (
+        message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
+        conflicts, last_error, errors, next_attempt_at, state_changed_at, payload, message_key, headers, label,
+        is_tombstone, invalid, leased_alone)
+    VALUES (
+        message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
+        message.rejected_because IS NOT NULL, message.rejected_because, coalesce(message.attempts, 0),
+        coalesce(message.conflicts, 0), left(message.last_error, 1000000), coalesce(message.errors, '[]'),
+        CASE WHEN message.state IN ('READY', 'INCOMING') AND NOT is_last THEN now ELSE message.next_attempt_at END,
+        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE,
+        message.invalid, message.leased_alone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
         created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
+        arrival_id = CASE
+            WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN EXCLUDED.id ELSE m.arrival_id
+        END,
         position = EXCLUDED.position,
         state = EXCLUDED.state,
         rejected = EXCLUDED.rejected,
         rejected_because = EXCLUDED.rejected_because,
-        last_error = coalesce(EXCLUDED.last_error, m.last_error),
+        attempts = coalesce(message.attempts, m.attempts),
+        conflicts = coalesce(message.conflicts, m.conflicts),
+        last_error = coalesce(EXCLUDED.last_error, CASE WHEN message.errors IS NULL THEN m.last_error END),
+        errors = (EXCLUDED.errors || m.errors) - 10,
         next_attempt_at = EXCLUDED.next_attempt_at,
-        state_changed_at = EXCLUDED.state_changed_at,
-        payload = EXCLUDED.payload,
-        message_key = EXCLUDED.message_key,
-        headers = EXCLUDED.headers,
+        state_changed_at = now,
+        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps THEN m.payload END),
+        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps THEN m.message_key END),
+        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps THEN m.headers END),
+        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps THEN m.invalid END),
         label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = EXCLUDED.is_tombstone,
-        invalid = NULL, leased_until = NULL, leased_alone = false
+        is_tombstone = coalesce(message.is_tombstone, m.is_tombstone AND EXCLUDED.payload IS NULL),
+        leased_until = NULL,
+        leased_alone = EXCLUDED.leased_alone
     RETURNING m.id INTO stored;
-    IF due IS NOT NULL THEN
+    IF is_last THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY[message.sequence_instance_id]);
+    END IF;
+    IF message.state IN ('READY', 'INCOMING') AND message.sequence_instance_id IS NOT NULL THEN
         PERFORM @extschema@._inbox_notify(ARRAY[message.sequence_instance_id]);
     END IF;
     RETURN stored;
 END $$;
 
--- A poll writes its lease only into the first and the last message of a run. This view has the last ones, whose leases
--- also cover the WAITING messages before them.
-CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
-SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
-WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
-COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
+CREATE OR REPLACE FUNCTION @extschema@._inbox_error_entry(error text) RETURNS jsonb
+LANGUAGE sql RETURN jsonb_build_array(jsonb_build_object('at', clock_timestamp(), 'error', left(error, 2000)));
 
--- If a skipped message is the end of a leased run, its predecessor becomes the end. Otherwise the rest of the run would
--- lose its lease.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_move_run_end(message @extschema@.sequenced_message) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
-        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
-        WHERE m.leased_until IS NULL AND m.id = (
-            SELECT o.id FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
-              AND o.position < message.position
-            ORDER BY o.position DESC LIMIT 1);
-    END IF;
-END $$;
-
--- Ends the lease of a context, so that the next poll starts again at its first message.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_clear_leases(instance bigint) RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
-    WHERE m.sequence_instance_id = instance AND m.leased_until IS NOT NULL;
-END $$;
-
--- Stores a message as FAILED, with its attempts, last_error and next_attempt_at. A NULL in its content keeps what is
--- stored.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_failure(message @extschema@.sequenced_message, new_payload bytea)
-RETURNS void
+-- Raises 40001 if a message was stored after this transaction's snapshot. Only the unique index sees such a record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_record(type text, key text, instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    failure jsonb := jsonb_build_array(jsonb_build_object('at', now, 'error', left(message.last_error, 2000)));
+    probe bigint;
 BEGIN
-    INSERT INTO @extschema@.sequenced_message AS m
-        (message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
-            last_error, errors,
-         next_attempt_at, state_changed_at, payload, message_key, headers, label, is_tombstone, invalid)
-    VALUES
-        (message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, 'FAILED',
-         message.rejected_because IS NOT NULL, message.rejected_because, message.attempts,
-         left(message.last_error, 1000000), failure,
-         message.next_attempt_at, now, new_payload, message.message_key, message.headers, message.label,
-         message.is_tombstone IS TRUE, message.invalid)
-    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
-        sequence_instance_id = EXCLUDED.sequence_instance_id,
-        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
-        position = EXCLUDED.position,
-        state = EXCLUDED.state,
-        rejected = EXCLUDED.rejected,
-        rejected_because = EXCLUDED.rejected_because,
-        attempts = EXCLUDED.attempts,
-        last_error = EXCLUDED.last_error,
-        errors = (EXCLUDED.errors || m.errors) - 10,
-        next_attempt_at = EXCLUDED.next_attempt_at,
-        state_changed_at = EXCLUDED.state_changed_at,
-        payload = coalesce(EXCLUDED.payload, m.payload),
-        message_key = coalesce(EXCLUDED.message_key, m.message_key),
-        headers = coalesce(EXCLUDED.headers, m.headers),
-        label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = (EXCLUDED.is_tombstone OR m.is_tombstone) AND coalesce(EXCLUDED.payload, m.payload) IS NULL,
-        invalid = coalesce(EXCLUDED.invalid, m.invalid),
-        leased_until = NULL, leased_alone = false;
-    PERFORM @extschema@._inbox_clear_leases(message.sequence_instance_id);
+    INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+    VALUES (type, key, instance, 'FAILED')
+    ON CONFLICT DO NOTHING
+    RETURNING id INTO probe;
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
 END $$;
 
 -- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
@@ -171,7 +120,6 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key tex
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     failures integer;
-    probe    bigint;
 BEGIN
     IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
         RETURN;
@@ -182,66 +130,9 @@ BEGIN
     IF FOUND THEN
         PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        -- This transaction does not see a failure that was recorded after its snapshot. The unique index does, and so
-        -- this INSERT raises 40001.
-        INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-        VALUES (type, key, instance, 'FAILED')
-        ON CONFLICT DO NOTHING
-        RETURNING id INTO probe;
-        DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+        PERFORM @extschema@._inbox_probe_record(type, key, instance);
     END IF;
 END $$;
-
--- Marks messages of these locked instances as READY. Returns whether there are any. A retry that was "due_since"
--- earlier keeps that time.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
-    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
-RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    since timestamptz := least(clock_timestamp(), due_since);
-    due   timestamptz := since - @extschema@._inbox_backdating();
-BEGIN
-    UPDATE @extschema@.sequenced_message m
-    SET state = 'READY', rejected = false, rejected_because = NULL, next_attempt_at = due, state_changed_at = since,
-        leased_until = coalesce(m.leased_until, (
-            SELECT e.leased_until FROM @extschema@._inbox_run_end e
-            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
-            ORDER BY e.position LIMIT 1))
-    WHERE m.id = ANY (messages);
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-    PERFORM @extschema@._inbox_notify(instances);
-    RETURN true;
-END $$;
-
--- What an instance stores. Each column reads one or two entries of an index, and only if a query uses it. Unlike min()
--- and max(), ORDER BY with LIMIT does so even in a plan that was made while the table was empty.
-CREATE OR REPLACE VIEW @extschema@._inbox_line AS
-SELECT i.id, i.state, i.next_position, i.processed_ahead,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1)
-        IS NULL AS is_empty,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED'
-        LIMIT 1) IS TRUE AS has_failed,
-    (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING'
-        LIMIT 1) IS TRUE AS has_incoming,
-    (SELECT m.id FROM @extschema@.sequenced_message m     -- the one that is handed out next
-     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' ORDER BY m.position, m.created_at LIMIT 1) AS head,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_waiting,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_ready,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_failed,
-    (SELECT m.position FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0 ORDER BY m.position DESC
-     LIMIT 1) AS last_skipped
-FROM @extschema@.sequence_instance i;
-COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
 -- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
 -- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
@@ -289,20 +180,7 @@ BEGIN
         FROM @extschema@.sequenced_message m
         JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
         JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
-        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED' AND m.next_attempt_at IS NULL
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+          AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)
           AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
-END $$;
-
--- Whether an instance has a message that will still be processed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
-LANGUAGE plpgsql AS $$
-BEGIN
-    IF NOT @extschema@._inbox_stores(instance) THEN
-        RETURN false;
-    ELSIF @extschema@._inbox_stores(instance, 'WAITING') OR @extschema@._inbox_stores(instance, 'READY') THEN
-        RETURN true;
-    END IF;
-    -- With IS NOT NULL in its WHERE clause, Postgres may read the whole index of next_attempt_at.
-    RETURN (SELECT count(m.next_attempt_at) > 0 FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance);
 END $$;

@@ -61,7 +61,7 @@ BEGIN
           AND CASE
               WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
               ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
-                  AND (NOT positioned OR positions[u.n] BETWEEN 1 AND 9223372036854775806)
+                  AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
           END);
 END $$;
 
@@ -170,7 +170,7 @@ BEGIN
         RETURN;
     END IF;
 
-    IF kinds.fresh IS NOT NULL THEN
+    IF kinds.fresh IS NOT NULL AND (payloads IS NOT NULL OR intent = 'receive') THEN
         plan := @extschema@._inbox_plan_batch(
             declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
         IF plan.ns IS NOT NULL
@@ -237,30 +237,32 @@ DECLARE
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
     types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
         FROM generate_series(1, size) AS n);
+    facts      record := @extschema@._inbox_survey(consumer, NULL, NULL);
     aliases    text[];
     results    boolean[];
-    message    @extschema@.sequenced_message;
     i          integer;
 BEGIN
     IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
         payloads := ARRAY(
             SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
-    ELSIF payloads IS NULL THEN
-        PERFORM @extschema@._inbox_payload(@extschema@._inbox_no_payload(), @extschema@._inbox_no_payload_text());
+    ELSIF payloads IS NULL AND intent = 'put' THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
     -- Any context will do, if the consumer has contexts.
     aliases := ARRAY(
-        SELECT DISTINCT unnest((@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label))[2:])
+        SELECT DISTINCT unnest(
+            (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
     results := (@extschema@._inbox_run_batch(
-        declared, intent, aliases, types, ids, contexts, positions, labels, payloads, message_keys, headers)).results;
+        declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
+        labels, payloads, message_keys, headers)).results;
+    IF facts.is_paused AND intent = 'take' THEN
+        results := array_replace(results, true, false);
+    END IF;
     FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        message := @extschema@._inbox_delivery(
-            declared, consumer, ids[i], contexts[i], payloads[i], labels[i], positions[i], message_keys[i], headers[i]);
-        results[i] := CASE intent
-            WHEN 'take' THEN @extschema@._inbox_take(declared, consumer, contexts[i], message, payloads[i])
-            ELSE @extschema@._inbox_put(declared, consumer, contexts[i], message, payloads[i])
-        END;
+        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], @extschema@._inbox_delivery(
+            declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
+            labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
     END LOOP;
     RETURN results;
 END $$;

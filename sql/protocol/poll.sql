@@ -1,250 +1,251 @@
 -- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
--- decides who runs a message. The "head" of a context is its first READY message, and a context is leased as long as
--- its head is.
+-- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
+-- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the message types that due messages of these sequences and plain consumers can have. NULL means all.
+-- Returns the message types that due messages of these sequences and plain consumers can have.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF consumers IS NOT NULL THEN
-        RETURN ARRAY(
-            SELECT unnest(consumers)
-            UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-            -- Forced, although their type is not declared.
-            UNION SELECT m.message_type FROM @extschema@.sequenced_message m
-                WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-                  AND (m.next_attempt_at IS NULL) < true);
-    END IF;
     RETURN ARRAY(
-        WITH RECURSIVE type (name) AS (
-            (SELECT m.message_type FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL
-                ORDER BY 1, m.next_attempt_at LIMIT 1)
-            UNION ALL
-            SELECT (
-                SELECT m.message_type FROM @extschema@.sequenced_message m
-                WHERE m.next_attempt_at IS NOT NULL AND m.message_type > t.name ORDER BY 1, m.next_attempt_at LIMIT 1)
-            FROM type t WHERE t.name IS NOT NULL)
-        SELECT t.name FROM type t);
+        SELECT unnest(consumers)
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
+              AND (m.next_attempt_at IS NULL) < true);
 END $$;
 
--- Returns the messages of a consumer that have been due the longest, except leased ones and those that the caller has
--- seen.
+-- Settles up to this many INCOMING messages of a sequence. Locks their instances.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    line     bigint := 0;
+    incoming bigint[];
+BEGIN
+    WHILE at_most > 0 LOOP
+        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
+        LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
+        FOR NO KEY UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        incoming := @extschema@._inbox_first_incoming(line, at_most);
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
+        at_most := at_most - cardinality(incoming);
+    END LOOP;
+END $$;
+
+-- Returns the heads, retries and plain messages in these queues that have been due the longest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
-    consumer text, types text[], contexts text[], at_most integer, seen_messages bigint[], seen_instances bigint[],
-    OUT messages bigint[], OUT instances bigint[], OUT undecided bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    now    timestamptz := clock_timestamp();
-    border timestamptz := now - @extschema@._inbox_backdating() / 2;
-BEGIN
-    IF contexts IS NOT NULL THEN
-        SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
-        INTO messages, instances, undecided
-        FROM (
-            SELECT m.id, i.id AS instance, m.state
-            FROM unnest(contexts) AS c (context)
-            CROSS JOIN LATERAL (SELECT o.id FROM @extschema@.sequence_instance o
-                WHERE o.name = consumer AND o.context_id = c.context LIMIT 1) AS i
-            CROSS JOIN LATERAL (
-                SELECT o.id, o.state, @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
-                FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = i.id AND o.state IN ('FAILED', 'INCOMING', 'READY')
-                  AND (o.next_attempt_at <= now) IS TRUE
-                LIMIT 1) AS m
-            WHERE i.id <> ALL (seen_instances)
-            ORDER BY m.due LIMIT at_most) AS d;
-        RETURN;
-    END IF;
-
-    -- The index has two sorted ranges for each type: the backdated messages, and the retries.
-    SELECT array_agg(d.id), array_agg(d.instance), array_agg(d.instance) FILTER (WHERE d.state <> 'READY')
-    INTO messages, instances, undecided
-    FROM (
-        SELECT m.id, m.instance, m.state
-        FROM unnest(types) AS t (name)
-        CROSS JOIN (VALUES ('-infinity', border), (border, now)) AS r (after, until)
-        CROSS JOIN LATERAL (
-            SELECT o.id, o.sequence_instance_id AS instance, o.state,
-                @extschema@._inbox_due_at(o.state, o.next_attempt_at, o.state_changed_at) AS due
-            FROM @extschema@.sequenced_message o
-            WHERE o.message_type = t.name AND o.next_attempt_at > r.after AND o.next_attempt_at <= r.until
-              AND CASE
-                  WHEN o.leased_until > now THEN false
-                  WHEN o.sequence_instance_id IS NULL THEN t.name = consumer AND o.id <> ALL (seen_messages)
-                  ELSE o.sequence_instance_id <> ALL (seen_instances)
-                      AND (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id)
-                          = consumer
-              END
-            ORDER BY o.next_attempt_at LIMIT at_most) AS m
-        ORDER BY m.due, m.id LIMIT at_most) AS d;
-END $$;
-
--- Locks and returns the heads and plain messages that are due, the oldest first. It skips what another transaction has
--- locked, and so never finds a message whose handler is running. It also skips the messages "except_for", with their
--- contexts. "expired" are the heads that had a lease.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
-    OUT heads bigint[], OUT expired bigint[])
-LANGUAGE plpgsql AS $$
-DECLARE
-    now            timestamptz;
-    types          text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
-    seen_messages  bigint[] := except_for;
-    seen_instances bigint[] := '{}';
-    wanted         integer := at_most;
-    due            record;
-    locked         bigint[];
-    instance       bigint;
-    candidates     bigint[];
-BEGIN
-    heads := '{}';
-    IF except_for <> '{}' THEN
-        seen_instances := array_remove(
-            ARRAY(SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.id = ANY (except_for)),
-            NULL);
-    END IF;
-    WHILE wanted > 0 LOOP
-        due := @extschema@._inbox_due_messages(consumer, types, contexts, wanted, seen_messages, seen_instances);
-        EXIT WHEN due.messages IS NULL;
-        locked := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (due.instances)
-            FOR NO KEY UPDATE SKIP LOCKED);
-        FOREACH instance IN ARRAY locked LOOP
-            CONTINUE WHEN array_position(due.undecided, instance) IS NULL;
-            PERFORM @extschema@._inbox_catch_up(declared, @extschema@._inbox_lock_instance(instance));
-        END LOOP;
-        candidates := ARRAY(
-            SELECT CASE
-                WHEN d.instance IS NULL THEN d.id
-                ELSE (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = d.instance)
-            END
-            FROM unnest(due.messages, due.instances) WITH ORDINALITY AS d (id, instance, n)
-            WHERE d.instance IS NULL OR d.instance = ANY (locked) AND d.n = array_position(due.instances, d.instance));
-        now := clock_timestamp();
-        SELECT heads || array_agg(h.id), expired || array_agg(h.id) FILTER (WHERE h.leased_until IS NOT NULL)
-        INTO heads, expired
-        FROM (
-            SELECT m.id, m.leased_until FROM @extschema@.sequenced_message m
-            WHERE m.id = ANY (candidates) AND (m.next_attempt_at <= now) IS TRUE AND (m.leased_until > now) IS NOT TRUE
-            ORDER BY array_position(candidates, m.id)
-            FOR UPDATE SKIP LOCKED) AS h;
-        EXIT WHEN cardinality(due.messages) < wanted;
-        wanted := at_most - cardinality(heads);
-        seen_messages := seen_messages || due.messages;
-        seen_instances := seen_instances || array_remove(due.instances, NULL);
-    END LOOP;
-END $$;
-
--- Does the same, and looks at expired leases. Any message of a batch may have crashed its consumer, so it is only a
--- "suspect", to be delivered alone. If that lease expires too, it has failed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_choose_heads(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, except_for bigint[],
-    max_attempts integer, backoff interval,
-    OUT heads bigint[], OUT suspect bigint)
-LANGUAGE plpgsql AS $$
-DECLARE
-    locked  record;
-    expired @extschema@.sequenced_message;
-BEGIN
-    LOOP
-        locked := @extschema@._inbox_lock_heads(declared, consumer, contexts, at_most, except_for);
-        heads := locked.heads;
-        EXIT WHEN locked.expired IS NULL;
-        FOR expired IN
-            SELECT m.* FROM @extschema@.sequenced_message m WHERE m.id = ANY (locked.expired)
-            ORDER BY array_position(locked.expired, m.id)
-        LOOP
-            IF expired.leased_alone THEN
-                PERFORM @extschema@._inbox_fail_claimed(
-                    CASE WHEN expired.sequence_instance_id IS NOT NULL THEN declared END,
-                    @extschema@._inbox_lock_instance(expired.sequence_instance_id),
-                    @extschema@._inbox_without_content(expired), NULL,
-                    'the lease expired: the consumer crashed while it handled the message, or never took it',
-                    max_attempts, backoff, false);
-                heads := array_remove(heads, expired.id);
-            ELSE
-                suspect := coalesce(suspect, expired.id);
-            END IF;
-        END LOOP;
-        EXIT WHEN heads <> '{}';     -- an empty result must mean that nothing is due
-    END LOOP;
-END $$;
-
--- Finds up to this many messages that can run after each head: the other READY ones of its context, or else the waiting
--- ones at the next positions. Returns the READY messages in order, how many waiting "followers" each has, and the
--- "last_followers".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_with_successors(
-    heads bigint[], at_most integer, OUT ready bigint[], OUT followers integer[], OUT last_followers bigint[],
-    OUT total integer)
+    consumer text, types text[], contexts text[], queues text[], at_most bigint)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
-    IF at_most = 0 THEN
-        ready := heads;
-        total := cardinality(heads);
-        followers := array_fill(0, ARRAY[total]);
-        RETURN;
+    IF contexts IS NOT NULL THEN
+        RETURN ARRAY(
+            SELECT d.id
+            FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
+            CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context
+                LIMIT 1) AS i
+            CROSS JOIN unnest(
+                (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)
+                    || @extschema@._inbox_due_retries(ARRAY[i.id]))
+                AS m (id)
+            CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
+            WHERE (d.queue = ANY (queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            ORDER BY d.due_at, d.id LIMIT at_most);
     END IF;
-    SELECT array_agg(r.id), array_agg(cardinality(waiting.ids)), array_agg(waiting.ids[cardinality(waiting.ids)]),
-        sum(1 + cardinality(waiting.ids))
-    INTO ready, followers, last_followers, total
-    FROM unnest(heads) AS h (id)
-    CROSS JOIN LATERAL (
-        SELECT o.sequence_instance_id AS instance, o.position, (     -- a forced message releases nothing
-            SELECT coalesce(l.next_position = o.position, NOT l.has_failed) FROM @extschema@._inbox_line l
-            WHERE l.id = o.sequence_instance_id) AS is_in_turn
-        FROM @extschema@.sequenced_message o WHERE o.id = h.id LIMIT 1) AS m
-    CROSS JOIN LATERAL (
-        SELECT CASE WHEN bool_or(r.leased_until > now) THEN '{}' ELSE array_agg(r.id) END AS ids FROM (
-            SELECT o.id, o.leased_until FROM @extschema@.sequenced_message o
-            WHERE o.sequence_instance_id = m.instance AND o.state = 'READY' AND o.id <> h.id
-            ORDER BY o.position, o.created_at LIMIT at_most) AS r) AS others
-    CROSS JOIN LATERAL (
-        SELECT ARRAY(
-            SELECT w.id FROM (
-                SELECT o.id, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
-                FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = m.instance AND o.state = 'WAITING' AND o.position > 0
-                ORDER BY o.position LIMIT at_most) AS w
-            WHERE w.after = m.position AND m.is_in_turn AND others.ids IS NULL) AS ids
-        OFFSET 0) AS waiting
-    CROSS JOIN unnest(h.id || others.ids) AS r (id);
+    RETURN ARRAY(
+        SELECT d.id
+        FROM unnest(types) AS t (name) CROSS JOIN unnest(queues) AS q (name)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.due_at FROM @extschema@._inbox_due o
+            WHERE o.message_type = t.name AND o.queue = q.name
+              AND o.due_at <= CASE q.name WHEN 'READY' THEN 'infinity' ELSE now END
+              AND CASE WHEN o.instance IS NULL THEN t.name = consumer ELSE (
+                  SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
+                  WHERE l.id = o.instance)
+              END
+            ORDER BY o.due_at, o.id LIMIT at_most) AS d
+        ORDER BY d.due_at, d.id LIMIT at_most);
 END $$;
 
--- Leases up to this many messages, and returns them as _inbox_with_successors() does. The first round takes few
--- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
--- one fills up with as many contexts as it takes.
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It requeues
+-- the retries that it meets, and looks further if other transactions have the first messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    reach   bigint := at_most;
+    now     timestamptz;
+    due     bigint[];
+    heads   bigint[];
+    retries bigint[];
+    lines   bigint[];
+    tried   bigint[] := '{}';
+BEGIN
+    LOOP
+        due := @extschema@._inbox_due_messages(consumer, types, contexts, queues, reach);
+        heads := NULL;
+        EXIT WHEN due = '{}';
+        now := clock_timestamp();
+        -- The instance is locked first. The lock of a head also checks its newest version.
+        SELECT array_agg(h.id) FILTER (WHERE NOT h.is_retry), array_agg(h.id) FILTER (WHERE h.is_retry),
+            array_agg(h.instance) FILTER (WHERE h.is_retry)
+        INTO heads, retries, lines
+        FROM (
+            SELECT m.* FROM unnest(due) AS d (id)
+            CROSS JOIN LATERAL (
+                SELECT o.id, o.sequence_instance_id AS instance,
+                    o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+                FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+            WHERE CASE
+                WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+                WHEN m.instance IS NOT NULL AND (
+                    SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                    FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                    THEN false
+                ELSE m.is_retry OR (
+                    SELECT true FROM @extschema@.sequenced_message o
+                    WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                      AND (o.leased_until IS NOT NULL OR o.leased_alone) = ('LEASED' = ANY (queues))
+                      AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                    FOR UPDATE SKIP LOCKED)
+            END
+            LIMIT at_most) AS h;
+        IF retries IS NOT NULL THEN
+            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(lines));
+            tried := tried || retries;
+        ELSE
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
+            reach := reach * 4;
+        END IF;
+    END LOOP;
+    RETURN coalesce(heads, '{}');
+END $$;
+
+-- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
+-- a suspect, to be delivered alone. If that lease expires too, it has failed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
+    backoff interval)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    suspect bigint;
+    message @extschema@.sequenced_message;
+BEGIN
+    LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1))[1];
+        EXIT WHEN suspect IS NULL;
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        EXIT WHEN message.leased_until IS NULL OR NOT message.leased_alone;
+        PERFORM @extschema@._inbox_fail_claimed(
+            CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
+            NULL, 'crash',
+            'the lease expired: the consumer crashed while it handled the message, or never took it',
+            max_attempts, backoff);
+    END LOOP;
+    RETURN suspect;
+END $$;
+
+-- Leases each locked head, and up to this many messages that can run after it: the other READY ones of its context, or
+-- else the waiting ones at the next positions. Adds them to the "leased" ones, until those have 16 MiB.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
+    declared @extschema@.sequence_type, heads bigint[], at_most integer, lease interval, INOUT leased bigint[],
+    INOUT bytes bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    until timestamptz := now + lease;
+    ends  bigint[];     -- see _inbox_run_end
+BEGIN
+    SELECT leased || array_agg(r.id) FILTER (WHERE r.fits), array_agg(r.id) FILTER (WHERE r.fits AND r.is_end),
+        max(r.total)
+    INTO leased, ends, bytes
+    FROM (
+        SELECT m.id, bytes + sum(m.size) OVER w AS total,
+            bytes + sum(m.size) OVER w <= 16777216 OR leased = '{}' AND row_number() OVER w = 1 AS fits,
+            m.is_ready OR lead(m.is_ready, 1, true) OVER w
+                OR bytes + sum(m.size) OVER w + lead(m.size) OVER w > 16777216 AS is_end
+        FROM unnest(heads) WITH ORDINALITY AS u (id, n)
+        CROSS JOIN LATERAL (
+            SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
+                s.sequence_instance_id AS instance, s.position
+            FROM @extschema@.sequenced_message s WHERE s.id = u.id LIMIT 1) AS h
+        CROSS JOIN LATERAL (
+            SELECT h.id, h.size, true AS is_ready, 0 AS n
+            UNION ALL
+            SELECT o.id, o.size, true, o.n FROM (
+                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
+                    row_number() OVER v AS n, bool_or(s.leased_until > now OR s.leased_alone) OVER v AS stop
+                FROM @extschema@.sequenced_message s
+                WHERE s.sequence_instance_id = h.instance AND s.state = 'READY' AND s.id <> h.id
+                WINDOW v AS (ORDER BY s.position, coalesce(s.arrival_id, s.id) ROWS UNBOUNDED PRECEDING)
+                    LIMIT at_most) AS o
+            WHERE at_most > 0 AND o.stop IS NOT TRUE
+            UNION ALL
+            SELECT o.id, o.size, false, o.n FROM (
+                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size, s.position,
+                    row_number() OVER (ORDER BY s.position ROWS CURRENT ROW) AS n
+                FROM @extschema@.sequenced_message s
+                WHERE s.sequence_instance_id = h.instance AND s.state = 'WAITING' AND s.position > 0
+                  AND NOT s.leased_alone
+                LIMIT at_most) AS o
+            WHERE o.position - o.n = h.position AND at_most > 0 AND (     -- a forced message releases nothing
+                SELECT coalesce(l.next_position = h.position,
+                    NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
+                    AND (SELECT true FROM @extschema@.sequenced_message s
+                         WHERE s.sequence_instance_id = l.id AND s.state = 'READY' AND s.id <> h.id LIMIT 1) IS NULL
+                FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m
+        WINDOW w AS (ORDER BY u.n, m.n ROWS UNBOUNDED PRECEDING)) AS r;
+    UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ends);
+END $$;
+
+-- Leases a suspect, or else up to this many messages. The first round takes few contexts with long runs: that is
+-- cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many
+-- contexts as it takes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
     lease interval,
-    max_attempts integer, backoff interval, OUT ready bigint[], OUT followers integer[])
+    max_attempts integer, backoff interval)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
+    types   text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
-    room    integer := at_most;
-    due     record;
-    runs    record;
-    until   timestamptz;
+    until   timestamptz := clock_timestamp() + lease;
+    suspect bigint;
+    heads   bigint[];
+    leased  bigint[] := '{}';
+    bytes   bigint := 0;
 BEGIN
-    ready := '{}';
+    IF declared.name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
+    END IF;
+    suspect := @extschema@._inbox_lock_suspect(declared, consumer, types, contexts, max_attempts, backoff);
+    IF suspect IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = suspect;
+        RETURN ARRAY[suspect];
+    END IF;
     FOR round IN 1 .. 2 LOOP
-        due := @extschema@._inbox_choose_heads(declared, consumer, contexts, wanted, ready, max_attempts, backoff);
-        EXIT WHEN due.heads = '{}' OR due.suspect IS NOT NULL AND ready <> '{}';
-        IF due.suspect IS NULL THEN
-            runs := @extschema@._inbox_with_successors(due.heads, least(room / cardinality(due.heads), longest) - 1);
-        ELSE
-            runs := @extschema@._inbox_with_successors(ARRAY[due.suspect], 0);
-        END IF;
-        until := clock_timestamp() + lease;
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = due.suspect IS NOT NULL
-        WHERE m.id = ANY (runs.ready || runs.last_followers);     -- see _inbox_run_end
-        ready := ready || runs.ready;
-        followers := followers || runs.followers;
-        room := room - runs.total;
-        EXIT WHEN due.suspect IS NOT NULL OR cardinality(due.heads) < wanted OR room = 0;
-        wanted := room;
+        heads := @extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{READY,FAILED}', wanted);
+        EXIT WHEN heads = '{}';
+        SELECT r.* INTO leased, bytes FROM @extschema@._inbox_lease_runs(
+            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1, lease, leased,
+            bytes) AS r;
+        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR bytes > 16777216;
+        wanted := at_most - cardinality(leased);
     END LOOP;
+    RETURN leased;
 END $$;
 
 -- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
@@ -271,7 +272,7 @@ DECLARE
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
-    leased     record;
+    leased     bigint[];
 BEGIN
     PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
     PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
@@ -280,26 +281,21 @@ BEGIN
     PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
     PERFORM @extschema@._inbox_check_delay('lease', lease);
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    leased := @extschema@._inbox_lease(
-        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    IF NOT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = inbox_poll.consumer) THEN
+        leased := @extschema@._inbox_lease(
+            declared, inbox_poll.consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    END IF;
     RETURN QUERY
-        SELECT m.idempotence_id, coalesce(run.context, m.invalid ->> 'context'),
-            m.payload, coalesce(
-                m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
+        SELECT m.idempotence_id, coalesce(
+                (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id),
+                m.invalid ->> 'context'),
+            m.payload,
+            coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
             coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
             m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
-        FROM unnest(leased.ready, leased.followers) WITH ORDINALITY AS r (id, followers, n)
-        CROSS JOIN LATERAL (
-            SELECT o.sequence_instance_id AS instance, (
-                SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = o.sequence_instance_id) AS context
-            FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS run
-        CROSS JOIN LATERAL (
-            SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id
-            UNION ALL (
-                SELECT o.* FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = run.instance AND o.state = 'WAITING' AND o.position > 0
-                ORDER BY o.position LIMIT r.followers)) AS m
-        ORDER BY r.n, m.position;
+        FROM unnest(leased) WITH ORDINALITY AS r (id, n)
+        CROSS JOIN LATERAL (SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS m
+        ORDER BY r.n;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';

@@ -22,6 +22,7 @@ mod promises;
 mod retention;
 mod shapes;
 mod statistics;
+mod stored;
 mod streams;
 mod upgrade;
 mod worker;

@@ -101,7 +101,7 @@ impl Home {
         Ok(match db.script() {
             Script::V3 => Self::Instance,
             _ if has_final_type => Self::InstanceAfterRing,
-            Script::V5 | Script::V6 if retention > claim_retention(db)? => Self::Both,
+            Script::V5 if retention > claim_retention(db)? => Self::Both,
             _ => Self::Ring,
         })
     }

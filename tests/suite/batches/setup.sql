@@ -37,7 +37,7 @@ BEGIN
             WHEN key = 'message_id' THEN coalesce((SELECT idempotence_id FROM sequenced_message WHERE id = value::bigint), 'unknown')
             WHEN value LIKE '____-__-__T%' THEN round(extract(epoch FROM value::timestamptz - now()) / 86400) || 'd'
             ELSE value END, ' ')
-        FROM jsonb_each_text(given - 'id' - 'errors'));
+        FROM jsonb_each_text(given - 'id' - 'arrival_id' - 'errors'));
 END $$;
 
 CREATE VIEW test.state (fact) AS

@@ -1,0 +1,149 @@
+-- What is stored for an instance, its "line", and what is due. The "head" of a line is its first READY message.
+
+-- A dead letter is a failed message that nothing will retry. With RETURN, the collation would not match the indexes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_dead(state text, next_attempt_at timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT state = 'FAILED' AND next_attempt_at IS NULL $$;
+
+-- What can be handed out or decided, in one queue for each state and one for leases. A lease moves the due time. READY
+-- and INCOMING messages are due whatever the clock says, so their time only orders them. A READY message behind the
+-- head has no next_attempt_at and is not here, except for a former head that was overtaken.
+CREATE OR REPLACE VIEW @extschema@._inbox_due AS
+SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next_attempt_at,
+    CASE WHEN m.leased_until IS NOT NULL OR m.leased_alone THEN 'LEASED' ELSE m.state END AS queue,
+    coalesce(m.leased_until, m.next_attempt_at) AS due_at
+FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
+
+-- With IS TRUE, the next two conditions only match their own indexes.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) IS TRUE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
+SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
+FROM @extschema@.sequenced_message m
+WHERE (m.state = 'INCOMING') IS TRUE;
+
+-- A poll writes its lease only into the READY messages and the last message of a run. This view has the last ones,
+-- whose leases also cover the WAITING messages before them.
+CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
+SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
+WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
+
+-- Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY with
+-- LIMIT does so even in a plan that was made while the table was empty.
+--
+-- Only has_undecided and _inbox_first_if_all_wait() use the state order, to search once instead of for each state:
+-- FAILED < INCOMING < READY < SKIPPED < WAITING.
+CREATE OR REPLACE VIEW @extschema@._inbox_line AS
+SELECT i.id, i.state, i.next_position, i.processed_ahead,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'READY'
+     ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1) AS head,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_ready,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_failed,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_skipped,
+    (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = i.id ORDER BY r.position LIMIT 1) IS TRUE
+        AS has_retry,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state < 'READY' LIMIT 1) IS TRUE AS has_undecided,
+    i.name
+FROM @extschema@.sequence_instance i;
+COMMENT ON VIEW @extschema@._inbox_due IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_retries IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_incoming IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
+COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_if_all_wait(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT CASE m.state WHEN 'WAITING' THEN m.id END FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1);
+END $$;
+
+-- Whether an instance has a message that will still be processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance) THEN
+        RETURN false;
+    END IF;
+    RETURN @extschema@._inbox_stores(instance, 'WAITING')
+        OR (SELECT l.head IS NOT NULL OR l.has_incoming OR l.has_retry FROM @extschema@._inbox_line l
+            WHERE l.id = instance);
+END $$;
+
+-- Announces that these instances have READY messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_notify(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_read_setting('notify')::boolean THEN
+        PERFORM pg_notify('sequential_inbox', i.id::text) FROM unnest(instances) AS i (id) WHERE i.id IS NOT NULL;
+    END IF;
+END $$;
+
+-- Makes the heads of these lines due. Call it when a head may have changed. Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_promote_heads(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = m.state_changed_at
+    WHERE m.next_attempt_at IS NULL AND m.id = ANY (ARRAY(
+        SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
+END $$;
+
+-- Marks messages as READY: any of one instance, or one of each. A retry that was "due_since" earlier keeps that time.
+-- Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
+    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    since     timestamptz := least(clock_timestamp(), due_since);
+    is_single boolean := cardinality(messages) = cardinality(instances);
+    all_due   boolean;
+BEGIN
+    WITH marked AS (
+        UPDATE @extschema@.sequenced_message m SET
+            state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
+            next_attempt_at = CASE WHEN is_single AND (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.sequence_instance_id = m.sequence_instance_id AND o.state = 'READY' LIMIT 1) IS NULL THEN since
+            END,
+            leased_until = coalesce(m.leased_until, (
+                SELECT e.leased_until FROM @extschema@._inbox_run_end e
+                WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+                ORDER BY e.position LIMIT 1))
+        WHERE m.id = ANY (messages)
+        RETURNING m.next_attempt_at)
+    SELECT count(m.next_attempt_at) = count(*) INTO all_due FROM marked m;
+    IF NOT all_due THEN
+        PERFORM @extschema@._inbox_promote_heads(instances);
+    END IF;
+    PERFORM @extschema@._inbox_notify(instances);
+END $$;
+
+-- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
+-- to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, message bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
+    WHERE m.id = ANY (message || ARRAY(
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
+END $$;

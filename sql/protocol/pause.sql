@@ -1,0 +1,35 @@
+-- Pausing a consumer. A pause takes no lock, so running handlers finish.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_pause IS
+    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
+
+-- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    now   timestamptz := clock_timestamp();
+    since timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
+    INTO since;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.sequence_instance i
+    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequence_instance o
+        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
+        ORDER BY o.context_id FOR NO KEY UPDATE));
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';

@@ -1,0 +1,8 @@
+//! Stored messages: what they cost, that none is lost, and that they keep their order. Each test
+//! runs in both editions.
+
+mod cost;
+mod loss;
+mod order;
+mod outage;
+mod session;
