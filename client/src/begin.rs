@@ -126,8 +126,7 @@ impl Consumer {
     {
         let level = self.level();
         let (delivery, failure) = (level.delivery(self, message), Failure::new(error, None));
-        level
-            .record_failure(self, connection.driver(), &delivery, &failure)
+        self.record_failure(level, connection.driver(), &delivery, failure)
             .await
     }
 }

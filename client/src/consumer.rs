@@ -144,8 +144,8 @@ impl Consumer {
         self
     }
 
-    /// Stops the consumer when the token is cancelled. It finishes the messages that it has begun
-    /// and takes no more stored messages. The next process gets the others.
+    /// Stops the consumer when the token is cancelled. It finishes the messages that it has begun,
+    /// and gives back those that it has only polled, so that the next process gets them at once.
     #[must_use]
     pub fn stop_with(mut self, token: CancellationToken) -> Self {
         self.stop = token;

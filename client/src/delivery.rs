@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::Value as Json;
 
-use crate::{driver::Value, message::Message};
+use crate::{driver::Value, error::Error, message::Message};
 
 /// The inbox accepts and returns no more messages in one call.
 pub(crate) const BATCH_LIMIT: usize = 10_000;
@@ -19,10 +19,22 @@ pub(crate) struct Delivery<'a, 'm> {
     pub(crate) message_type: Option<Cow<'a, str>>,
     pub(crate) position: Option<i64>,
     pub(crate) headers: Option<Cow<'a, str>>,
+    /// Whether payload, key and headers are left out, because the inbox has them.
+    pub(crate) is_stored: bool,
 }
 
 impl<'a, 'm> Delivery<'a, 'm> {
     pub(crate) fn new(message: &'a Message<'m>) -> Self {
+        Self::with(message, false)
+    }
+
+    /// Leaves out the content of a message that a poll has returned. One without a payload is passed
+    /// whole: if the lower level has stored it, the inbox takes it for a new message.
+    pub(crate) fn polled(message: &'a Message<'m>) -> Self {
+        Self::with(message, message.record.is_some() && !message.is_tombstone)
+    }
+
+    fn with(message: &'a Message<'m>, is_stored: bool) -> Self {
         let has_type = !message.message_type.is_empty();
         Self {
             message,
@@ -30,8 +42,30 @@ impl<'a, 'm> Delivery<'a, 'm> {
             context: message.context.as_deref().map(without_nul),
             message_type: has_type.then(|| without_nul(&message.message_type)),
             position: message.position,
-            headers: headers(&message.headers),
+            headers: (!is_stored).then(|| headers(&message.headers)).flatten(),
+            is_stored,
         }
+    }
+
+    /// Returns whether the inbox may have asked for the content that was left out: the message was
+    /// deleted after the poll, or the inbox is older than 0.6.0.
+    pub(crate) fn is_missed(&self, error: &Error) -> bool {
+        self.is_stored && matches!(error, Error::Database(_)) && error.sqlstate() == Some("22023")
+    }
+
+    pub(crate) fn whole(&self) -> Self {
+        Self {
+            context: self.context.clone(),
+            ..Self::new(self.message)
+        }
+    }
+
+    fn payload(&self) -> Option<&'a [u8]> {
+        self.message.nullable_payload().filter(|_| !self.is_stored)
+    }
+
+    fn key(&self) -> Option<&'a [u8]> {
+        self.message.key.as_deref().filter(|_| !self.is_stored)
     }
 
     /// Returns the parameters $1 to $8: consumer, id, context, payload, type, position, key and headers.
@@ -40,10 +74,10 @@ impl<'a, 'm> Delivery<'a, 'm> {
             Value::Text(Some(consumer.into())),
             Value::Text(Some(self.id.clone())),
             Value::Text(self.context.clone()),
-            Value::Bytes(self.message.nullable_payload()),
+            Value::Bytes(self.payload()),
             Value::Text(self.message_type.clone()),
             Value::Text(self.position.map(|it| it.to_string().into())),
-            Value::Bytes(self.message.key.as_deref()),
+            Value::Bytes(self.key()),
             Value::Text(self.headers.clone()),
         ]
     }
@@ -60,10 +94,10 @@ impl<'a, 'm> Delivery<'a, 'm> {
             Value::Text(Some(consumer.into())),
             texts(|it| Some(it.id.clone())),
             texts(|it| it.context.clone()),
-            bytes(|it| it.message.nullable_payload()),
+            bytes(Self::payload),
             texts(|it| it.message_type.clone()),
             texts(|it| it.position.map(|it| it.to_string().into())),
-            bytes(|it| it.message.key.as_deref()),
+            bytes(Self::key),
             texts(|it| it.headers.clone()),
         ]
     }

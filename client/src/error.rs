@@ -8,7 +8,7 @@ use tokio::time;
 /// The error of a handler. The operator `?` converts any error into it.
 pub type HandlerError = Box<dyn StdError + Send + Sync>;
 
-/// Why a message was not processed. Do not acknowledge the message.
+/// Why a message was not processed. Acknowledge the message only if it [is stored](Self::is_stored).
 ///
 /// Nothing of the transaction has been committed, except for
 /// [`CommitUnknown`](Self::CommitUnknown).
@@ -89,8 +89,8 @@ impl Error {
     }
 
     /// Returns whether the inbox has stored the failed message with its payload. Then
-    /// [`Consumer::sweep`](crate::Consumer::sweep) retries it, and you may acknowledge the message
-    /// if you call `sweep` regularly. Otherwise, let the broker deliver it again.
+    /// [`work`](crate::Consumer::work) or [`sweep`](crate::Consumer::sweep) retries it, and you may
+    /// acknowledge the message if you run one of them. Otherwise, let the broker deliver it again.
     #[must_use]
     pub fn is_stored(&self) -> bool {
         matches!(
@@ -138,6 +138,23 @@ pub(crate) struct Name {
 pub(crate) struct NamedError {
     pub(crate) name: Name,
     pub(crate) source: HandlerError,
+}
+
+/// An error by which a handler asks for something else than a retry with backoff.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Verdict {
+    #[error("{0}")]
+    Permanent(#[source] HandlerError),
+    #[error("postponed by {0:?}")]
+    Postponed(Duration),
+}
+
+impl Verdict {
+    /// Finds it also if the handler has wrapped it in an error of its own.
+    pub(crate) fn of(error: &HandlerError) -> Option<&Self> {
+        let error: &dyn StdError = &**error;
+        successors(Some(error), |&error| error.source()).find_map(|it| it.downcast_ref())
+    }
 }
 
 /// The retries of a transaction after serialization failures and deadlocks: six within about a second.

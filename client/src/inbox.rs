@@ -20,7 +20,7 @@
 //!
 //! | level | functions |
 //! |---|---|
-//! | the consumer protocol | [`take`], [`done`], [`record_failure`], [`poll`], [`put`] |
+//! | the consumer protocol | [`take`], [`done`], [`record_failure`], [`postpone`], [`poll`], [`put`] |
 //! | claims | [`claim`], [`try_claim`], [`claim_batch`], [`annotate`], [`lookup`] |
 //! | the lower level | [`receive`], [`try_receive`], [`next()`], [`fail`], [`sequence`] |
 
@@ -34,7 +34,7 @@ pub use self::{
         Decision, Known, Next, Received, TryClaim, annotate, claim, claim_batch, fail, lookup,
         next, receive, sequence, try_claim, try_receive,
     },
-    protocol::{Polled, done, poll, put, record_failure, take},
+    protocol::{Polled, done, poll, postpone, put, record_failure, take},
 };
 use crate::{
     driver::{CHECK_TRANSACTION, Connection, Driver, Executor},

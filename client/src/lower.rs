@@ -1,7 +1,7 @@
 //! What only [`Consumer::plain`] and [`Consumer::sequence`] need. They pass the broker's messages to
 //! the lower level, and drain the messages that those release.
 
-use std::{collections::BTreeSet, sync::PoisonError};
+use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tracing::warn;
@@ -179,6 +179,7 @@ impl<D: Driver> Level<D> for Lower {
                 Some(_) => headers(&message.headers),
                 None => headers(&message.envelope()),
             },
+            is_stored: false,
         }
     }
 
@@ -205,8 +206,12 @@ impl<D: Driver> Level<D> for Lower {
         failure: &'f Failure,
     ) -> BoxFuture<'f, Result<Option<Outcome>, Error>> {
         Box::pin(async move {
-            let call =
-                calls::fail_attempt(&consumer.name, delivery, &failure.text, consumer.retries());
+            let call = calls::fail_attempt(
+                &consumer.name,
+                delivery,
+                &failure.text,
+                consumer.retries_for(failure),
+            );
             let result = consumer.qualify(call).autocommit(connection).await;
             Ok(match result.map_err(|it| consumer.classify(it))? {
                 (Recorded::Retry, _) => None,
@@ -218,6 +223,16 @@ impl<D: Driver> Level<D> for Lower {
                 }),
             })
         })
+    }
+
+    fn postpone<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        delay: Duration,
+    ) -> BoxFuture<'f, Result<Outcome, Error>> {
+        Protocol.postpone(consumer, connection, delivery, delay)
     }
 
     fn set_aside<'f>(
@@ -290,7 +305,9 @@ where
                     .await
                 {
                     Err(error) if !error.is_stored() => Err(error),
-                    _ => Ok(true),
+                    // A postponement that was ignored leaves the message ready.
+                    Ok(outcome) => Ok(outcome.status != Status::NotTaken),
+                    Err(_) => Ok(true),
                 },
             };
         }

@@ -136,4 +136,7 @@ pub enum Status {
     /// The message is a duplicate, or the inbox has stored it.
     /// [`Consumer::new`](crate::Consumer::new) reports this for `Duplicate`, `Buffered` and `Rejected`.
     NotTaken,
+    /// The inbox has stored the message for later, without using an attempt: the handler has
+    /// [postponed](crate::Message::postponed) it, or `statement_timeout` has ended its take.
+    Postponed,
 }

@@ -20,6 +20,8 @@ impl Consumer {
     /// - If the handler returns an error, panics or takes too long, everything that it wrote is
     ///   rolled back, and the inbox counts the failure. After the last permitted one, the message
     ///   is a dead letter, and you get an outcome.
+    /// - You also get an outcome if the handler returns [`Message::failed_permanently`] or
+    ///   [`Message::postponed`].
     /// - With [`sequence`](Self::sequence), the handler also gets the messages that this one has
     ///   released, each in its own transaction.
     ///
@@ -78,6 +80,7 @@ impl Consumer {
     /// If the handler fails, everything is rolled back. A failure is only ever recorded for one
     /// message: the one that the handler names with [`Message::failed`], or else the one that still
     /// fails after the batch was halved repeatedly, left half first. The others are processed again.
+    /// A batch that deadlocks is halved at once. To avoid that, lock your rows in one order first.
     ///
     /// Returns a result for each message, in the same order, as [`process`](Self::process) does.
     ///

@@ -1,5 +1,7 @@
 //! How a consumer speaks the protocol. Every consumer uses it for stored messages.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 
 use crate::{
@@ -15,6 +17,9 @@ use crate::{
     outcome::{Outcome, Status, Work},
     run::{Failure, HandlerFuture, Level, Run},
 };
+
+/// How long a message waits whose take has timed out.
+const DELAY_AFTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `inbox_take` and `inbox_record_failure`. A stored message decides about its redeliveries.
 pub(crate) struct Protocol;
@@ -32,8 +37,10 @@ impl<D: Driver> Level<D> for Protocol {
     ) -> BoxFuture<'f, Result<Vec<Outcome>, Error>> {
         Box::pin(async move {
             let take = consumer.qualify(calls::take_all(&consumer.name, batch));
-            let taken = take.run(work.handle()).await?;
-            work.check = consumer.qualify(calls::done()).sql();
+            let (taken, taker) = take.run(work.handle()).await?;
+            if taken.contains(&true) {
+                work.check = taker.done(consumer.schema.as_deref());
+            }
             let outcome = |is_taken| Outcome::processed_or(is_taken, Status::NotTaken);
             Ok(taken.into_iter().map(outcome).collect())
         })
@@ -48,17 +55,33 @@ impl<D: Driver> Level<D> for Protocol {
     ) -> BoxFuture<'f, Result<Option<Outcome>, Error>> {
         Box::pin(async move {
             let (text, sqlstate) = (&failure.text, failure.sqlstate.as_deref());
-            let call = calls::record_failure_of(
-                &consumer.name,
-                delivery,
-                text,
-                sqlstate,
-                consumer.retries(),
-            );
-            Ok(match consumer.qualify(call).autocommit(connection).await? {
+            let (name, retries) = (&consumer.name, consumer.retries_for(failure));
+            let storing = consumer.store(connection, delivery, |it| {
+                calls::record_failure_of(name, it, text, sqlstate, retries)
+            });
+            Ok(match storing.await? {
                 Recorded::Retry => None,
                 Recorded::Ignored => Some(Outcome::new(Status::NotTaken)),
                 Recorded::DeadLetter => Some(Outcome::dead_letter(text)),
+            })
+        })
+    }
+
+    fn postpone<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        delay: Duration,
+    ) -> BoxFuture<'f, Result<Outcome, Error>> {
+        Box::pin(async move {
+            let storing = consumer.store(connection, delivery, |it| {
+                calls::postpone_of(&consumer.name, it, delay)
+            });
+            Ok(match storing.await? {
+                Recorded::Retry => Outcome::new(Status::Postponed),
+                Recorded::Ignored => Outcome::new(Status::NotTaken),
+                Recorded::DeadLetter => Outcome::dead_letter("the message is invalid"),
             })
         })
     }
@@ -75,10 +98,16 @@ impl<D: Driver> Level<D> for Protocol {
                 Error::Database(source) if may_be_invalid(&error) || is_contention(&error) => {
                     Failure::new(&with_causes(source), error.sqlstate())
                 }
+                // The take has timed out, so no handler has run.
+                Error::Database(_) if error.sqlstate() == Some("57014") => {
+                    return Self
+                        .postpone(consumer, connection, delivery, DELAY_AFTER_TIMEOUT)
+                        .await;
+                }
                 _ => return Err(error),
             };
-            let outcome = Self
-                .record_failure(consumer, connection, delivery, &failure)
+            let outcome = consumer
+                .record_failure(&Self, connection, delivery, failure)
                 .await?;
             Ok(outcome.unwrap_or(Outcome::new(Status::NotTaken)))
         })
@@ -123,7 +152,7 @@ impl Leased {
     }
 
     pub(crate) fn delivery(&self) -> Delivery<'_, 'static> {
-        let mut delivery = Delivery::new(&self.message);
+        let mut delivery = Delivery::polled(&self.message);
         delivery.context.take_if(|_| !self.is_ordered);
         delivery
     }
@@ -150,7 +179,7 @@ impl Swept {
     pub(crate) fn count(&mut self, result: Result<Outcome, Error>) -> Result<(), Error> {
         match result.map(|outcome| outcome.status) {
             Ok(Status::Processed) => self.processed += 1,
-            Ok(Status::NotTaken) => {}
+            Ok(Status::NotTaken | Status::Postponed) => {}
             Err(error) if !error.is_stored() => return Err(error),
             _ => self.failed += 1,
         }
@@ -168,11 +197,53 @@ impl Consumer {
         call.in_schema(self.schema.as_deref())
     }
 
-    pub(crate) fn retries(&self) -> Retries {
+    fn retries(&self) -> Retries {
         Retries {
             max_attempts: self.give_up_after,
             backoff: self.retry_after,
         }
+    }
+
+    pub(crate) fn retries_for(&self, failure: &Failure) -> Retries {
+        let mut retries = self.retries();
+        if failure.is_permanent {
+            retries.max_attempts = 1;
+        }
+        retries
+    }
+
+    /// Runs a call that stores a message for later.
+    async fn store<'a, 'm, D: Driver>(
+        &'a self,
+        connection: &mut D,
+        delivery: &Delivery<'a, 'm>,
+        call: impl Fn(&Delivery<'a, 'm>) -> Call<'a, Recorded>,
+    ) -> Result<Recorded, Error> {
+        match self.qualify(call(delivery)).autocommit(connection).await {
+            Err(error) if delivery.is_missed(&error) => {
+                self.qualify(call(&delivery.whole()))
+                    .autocommit(connection)
+                    .await
+            }
+            result => result,
+        }
+    }
+
+    /// Ends the leases of messages that this process will not begin.
+    pub(crate) async fn give_back<D: Driver>(
+        &self,
+        connection: &mut D,
+        polled: &[Leased],
+    ) -> Result<(), Error> {
+        // The first message of a context brings the others with it.
+        for run in polled
+            .chunk_by(|a, b| a.is_ordered && b.is_ordered && a.message.context == b.message.context)
+        {
+            Protocol
+                .postpone(self, connection, &run[0].delivery(), Duration::ZERO)
+                .await?;
+        }
+        Ok(())
     }
 
     fn poll_call<'a>(&'a self, count: usize, scope: Scope<'a>) -> Call<'a, Vec<Polled>> {
@@ -225,8 +296,8 @@ where
     D: Driver,
     F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
 {
-    /// Polls and processes batches of this size until nothing is due. It never leases more than it
-    /// processes at once, so stopping leaves no lease behind.
+    /// Polls and processes batches of this size until a poll is empty. It never leases more than it
+    /// processes at once.
     pub(crate) async fn sweep(&mut self, size: usize, scope: Scope<'_>) -> Result<Swept, Error> {
         let mut swept = Swept::default();
         let mut left = self.consumer.drain_limit;
@@ -235,7 +306,8 @@ where
                 .consumer
                 .poll(self.connection, size.min(left), scope)
                 .await?;
-            if polled.is_empty() {
+            if polled.is_empty() || self.consumer.stop.is_cancelled() {
+                self.consumer.give_back(self.connection, &polled).await?;
                 break;
             }
             left = left.saturating_sub(polled.len());

@@ -17,8 +17,7 @@ impl Consumer {
     /// Deduplicates a message and stores it for [`work`](Self::work) or [`sweep`](Self::sweep).
     /// Returns `false` for a duplicate. Acknowledge the message in both cases.
     ///
-    /// With arrival ordering, a context must have one feeder at a time, and a consumer uses either
-    /// this or [`process`](Self::process).
+    /// With arrival ordering, a context must have one feeder at a time.
     ///
     /// # Errors
     ///

@@ -4,17 +4,18 @@ use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
     panic::AssertUnwindSafe,
+    time::Duration,
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time;
-use tracing::{Instrument, debug, error, info_span, warn};
+use tracing::{Instrument, debug, error, info, info_span, warn};
 
 use crate::{
     consumer::Consumer,
-    delivery::{BATCH_LIMIT, Delivery},
+    delivery::{BATCH_LIMIT, Delivery, without_nul},
     driver::{Connection, Driver, Executor, Value},
-    error::{Conflicts, Error, HandlerError, with_causes},
+    error::{Conflicts, Error, HandlerError, Verdict, with_causes},
     message::Message,
     outcome::{Outcome, Status, Work},
 };
@@ -54,6 +55,15 @@ pub(crate) trait Level<D: Driver>: Sync {
         failure: &'f Failure,
     ) -> BoxFuture<'f, Result<Option<Outcome>, Error>>;
 
+    /// Stores a message for later, without using an attempt.
+    fn postpone<'f>(
+        &self,
+        consumer: &'f Consumer,
+        connection: &'f mut D,
+        delivery: &'f Delivery<'_, '_>,
+        delay: Duration,
+    ) -> BoxFuture<'f, Result<Outcome, Error>>;
+
     /// Stores a message whose transaction has failed outside the handler, or returns the error.
     fn set_aside<'f>(
         &self,
@@ -68,6 +78,7 @@ pub(crate) trait Level<D: Driver>: Sync {
 pub(crate) struct Failure {
     pub(crate) text: String,
     pub(crate) sqlstate: Option<String>,
+    pub(crate) is_permanent: bool,
 }
 
 impl Failure {
@@ -75,6 +86,7 @@ impl Failure {
         Self {
             text: text.chars().take(LONGEST_ERROR).collect(),
             sqlstate: sqlstate.map(str::to_owned),
+            is_permanent: false,
         }
     }
 }
@@ -185,14 +197,27 @@ where
             .collect()
     }
 
-    /// Processes messages in one transaction, which runs again after a conflict.
+    /// Processes messages in one transaction.
     async fn attempt(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
+        match self.persist(part).await {
+            Err(error) if part.iter().any(|it| it.is_missed(&error)) => {
+                let whole: Vec<_> = part.iter().map(|it| it.whole()).collect();
+                self.persist(&Vec::from_iter(&whole)).await
+            }
+            result => result,
+        }
+    }
+
+    /// Runs the transaction, and again after a conflict. A batch that has
+    /// deadlocked does not: it would probably do so again, and each time takes `deadlock_timeout`.
+    async fn persist(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
         if part.is_empty() {
             return Ok(Vec::new());
         }
         let mut conflicts = Conflicts::new();
         loop {
             match self.transaction(part).await {
+                Err(error) if part.len() > 1 && is_deadlock(&error) => return Err(error),
                 Err(error) if conflicts.may_retry(&error).await => {}
                 result => return result,
             }
@@ -237,7 +262,10 @@ fn split(batch: &[Delivery<'_, '_>], part: &[usize], error: Error) -> Vec<Step> 
         return vec![Step::Record(place, error)];
     }
     let (name, error) = error.split_name();
-    let named = name.and_then(|name| part.iter().position(|&it| batch[it].message.name() == name));
+    // A deadlock is the fault of the batch's size, and not of the message at which it has struck.
+    let named = name
+        .filter(|_| !is_deadlock(&error))
+        .and_then(|name| part.iter().position(|&it| batch[it].message.name() == name));
     let Some(named) = named else {
         return halves(part).into();
     };
@@ -259,6 +287,10 @@ fn split(batch: &[Delivery<'_, '_>], part: &[usize], error: Error) -> Vec<Step> 
     steps
 }
 
+fn is_deadlock(error: &Error) -> bool {
+    error.sqlstate() == Some("40P01")
+}
+
 fn halves(part: &[usize]) -> [Step; 2] {
     let (left, right) = part.split_at(part.len() / 2);
     [left, right].map(|half| Step::Attempt(half.to_vec()))
@@ -277,7 +309,8 @@ where
 {
     if let Some(limit) = consumer.timeout {
         // A statement goes on when its future is dropped, and the connection waits for it.
-        let limit = Value::Text(Some(limit.as_millis().max(1).to_string().into()));
+        let milliseconds = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
+        let limit = Value::Text(Some(milliseconds.max(1).to_string().into()));
         let set = "SELECT pg_catalog.set_config('statement_timeout', $1, true)".to_owned();
         work.handle().query(set, vec![limit]).await?;
     }
@@ -301,6 +334,17 @@ where
         Err(elapsed) => elapsed.into(),
     };
     Err(Error::handler(failure))
+}
+
+fn as_ascii(text: &str) -> String {
+    let escape = |it: char| {
+        if it.is_ascii() {
+            it.to_string()
+        } else {
+            it.escape_unicode().to_string()
+        }
+    };
+    text.chars().map(escape).collect()
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> &str {
@@ -340,11 +384,23 @@ impl Consumer {
             .map(str::to_owned);
         let result = match error {
             Error::Handler { source, .. } => {
-                let failure = Failure::new(&with_causes(&source), sqlstate.as_deref());
-                match level
-                    .record_failure(self, connection, delivery, &failure)
-                    .await
-                {
+                let recorded = match Verdict::of(&source) {
+                    Some(&Verdict::Postponed(delay)) => level
+                        .postpone(self, connection, delivery, delay)
+                        .await
+                        .map(Some),
+                    verdict => {
+                        let is_permanent = verdict.is_some();
+                        let sqlstate = sqlstate.as_deref().filter(|_| !is_permanent);
+                        let failure = Failure {
+                            is_permanent,
+                            ..Failure::new(&with_causes(&source), sqlstate)
+                        };
+                        self.record_failure(level, connection, delivery, failure)
+                            .await
+                    }
+                };
+                match recorded {
                     Ok(Some(outcome)) => Ok(outcome),
                     recorded => Err(Error::Handler {
                         source,
@@ -359,6 +415,28 @@ impl Consumer {
         result
     }
 
+    /// Lets the inbox count a failure, also if the database's encoding lacks a character of its text.
+    pub(crate) async fn record_failure<D: Driver>(
+        &self,
+        level: &dyn Level<D>,
+        connection: &mut D,
+        delivery: &Delivery<'_, '_>,
+        mut failure: Failure,
+    ) -> Result<Option<Outcome>, Error> {
+        match level
+            .record_failure(self, connection, delivery, &failure)
+            .await
+        {
+            Err(error) if error.sqlstate() == Some("22P05") => {
+                failure.text = as_ascii(&without_nul(&failure.text));
+                level
+                    .record_failure(self, connection, delivery, &failure)
+                    .await
+            }
+            result => result,
+        }
+    }
+
     /// Logs the result for a message. Does not log error texts, because they may quote the payload.
     pub(crate) fn log(&self, message: &Message<'_>, result: Result<&Outcome, &Error>) {
         let (consumer, message_type, id) = (&*self.name, &*message.message_type, &*message.id);
@@ -366,6 +444,7 @@ impl Consumer {
             Ok(status @ (Status::Rejected | Status::DeadLetter)) => {
                 error!(consumer, message_type, id, ?status, "dead letter");
             }
+            Ok(Status::Postponed) => info!(consumer, message_type, id, "postponed"),
             Ok(status) => debug!(consumer, message_type, id, ?status, "done"),
             Err(Error::Handler {
                 record_error: Some(error),

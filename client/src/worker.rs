@@ -6,6 +6,7 @@
 
 use std::{
     collections::VecDeque,
+    pin::pin,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
@@ -27,12 +28,14 @@ use crate::{
 impl Consumer {
     /// Processes stored messages with up to `concurrency` handlers at once: different contexts in
     /// parallel, and each context in order. When the token of [`stop_with`](Self::stop_with) is
-    /// cancelled, it starts no new poll, finishes the messages that it has leased, and returns.
+    /// cancelled, it finishes the handlers that are running, gives the other polled messages back,
+    /// and returns.
     ///
     /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
     /// the pool needs more than `concurrency` connections if others share it. While the database is
     /// down, the workers log a warning and try again. A message that was interrupted comes back after
-    /// its [`lease`](Self::lease), and no other handler starts while it runs.
+    /// its [`lease`](Self::lease), and no other handler starts until it has finished or has run for
+    /// another lease.
     ///
     /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
     ///
@@ -154,9 +157,22 @@ impl<'c> Team<'c> {
             let Some(polled) = shares.pop_front().flatten() else {
                 return Ok(());
             };
-            // A crash would now count against this message, so no other handler may start.
-            let _alone = polled.is_alone.then_some(shares);
-            swept.count(run.one(&polled.delivery()).await)?;
+            if self.stop.is_cancelled() {
+                drop(shares);
+                return self.consumer.give_back(run.connection, &[polled]).await;
+            }
+            let delivery = polled.delivery();
+            let mut handling = pin!(run.one(&delivery));
+            // A crash would now count against this message, so no other handler may start. The lease
+            // limits that, or a handler that hangs would stop them all.
+            if polled.is_alone
+                && let Ok(result) = time::timeout(self.consumer.lease, &mut handling).await
+            {
+                swept.count(result)?;
+                continue;
+            }
+            drop(shares);
+            swept.count(handling.await)?;
         }
     }
 
@@ -166,8 +182,8 @@ impl<'c> Team<'c> {
         hungry: usize,
     ) -> Result<VecDeque<Option<Leased>>, Error> {
         let polled = self.consumer.poll(connection, hungry, Scope::Heads).await?;
-        if polled.len() == hungry {
-            // There may be work for another one.
+        if !polled.is_empty() {
+            // There may be work for another one, also after a short poll: that ends at 16 MiB.
             self.consumer.wake.notify_one();
         }
         let mut polled = polled.into_iter();

@@ -11,6 +11,9 @@ use crate::{
     message::{Message, RecordNumber},
 };
 
+/// The inbox accepts up to 1,000 years, and the server compares intervals with years of 360 days.
+const LONGEST_INTERVAL: Duration = Duration::from_hours(1000 * 360 * 24);
+
 /// A call of one of the inbox's functions. It does nothing until it is run.
 #[must_use = "a call does nothing until it is run"]
 pub struct Call<'a, T> {
@@ -156,7 +159,8 @@ pub(super) fn number(value: Option<i64>) -> Value<'static> {
 }
 
 pub(super) fn interval(value: Option<Duration>) -> Value<'static> {
-    Value::Text(value.map(|it| format!("{} microseconds", it.as_micros()).into()))
+    let text = |it: Duration| format!("{} microseconds", it.min(LONGEST_INTERVAL).as_micros());
+    Value::Text(value.map(|it| text(it).into()))
 }
 
 pub(super) fn read_json<T: DeserializeOwned>(rows: Vec<Row>) -> Result<T, Error> {
@@ -176,6 +180,7 @@ pub(super) fn read_stored<T: DeserializeOwned>(
         context: Option<String>,
         position: Option<i64>,
         headers: Json,
+        attempts: u32,
         extra: T,
     }
     let stored: Stored<T> = serde_json::from_str(&row.json)?;
@@ -188,6 +193,7 @@ pub(super) fn read_stored<T: DeserializeOwned>(
         key: key.map(Cow::Owned),
         headers: stored.headers,
         record: Some(stored.record),
+        attempts: stored.attempts,
         ..Message::new(stored.message_type, stored.id, payload.unwrap_or_default())
     };
     Ok((message, stored.extra))

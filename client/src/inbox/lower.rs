@@ -214,7 +214,7 @@ pub fn next(owner: &str, instance: Option<InstanceNumber>) -> Call<'_, Option<Ne
         "SELECT pg_catalog.json_build_object(
                  'record', m.message_id, 'message_type', m.message_type, 'id', m.idempotence_id,
                  'context', m.context_id, 'position', m.\"position\", 'headers', m.headers,
-                 'extra', CASE WHEN m.released THEN m.sequence_instance_id END)::text,
+                 'attempts', m.attempts, 'extra', CASE WHEN m.released THEN m.sequence_instance_id END)::text,
              m.payload, m.message_key
          FROM @.inbox_next($1::bigint, ARRAY[$2]) AS m",
         [number(instance.map(|instance| instance.0)), text(owner)],

@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, time::Duration};
 
+use serde::Deserialize;
+
 use super::call::{Call, Recorded, Retries, interval, read_json, read_stored, text};
 use crate::{
     delivery::{BATCH_LIMIT, Delivery, without_nul},
@@ -10,12 +12,16 @@ use crate::{
     message::Message,
 };
 
-/// The arguments for [`Delivery::scalars`]. The NULL spares the server planning a default.
-const MESSAGE: &str = r#"$1, $2, $3, $4, type => $5, "position" => $6::bigint,
-    message_key => $7, headers => $8::jsonb, payload_text => NULL"#;
-
-/// The arguments for [`Delivery::arrays`].
-const MESSAGES: &str = "$1, $2, $3, $4, $5, $6::bigint[], $7, $8::jsonb[]";
+/// Returns the arguments for [`Delivery::scalars`].
+fn arguments(delivery: &Delivery<'_, '_>) -> &'static str {
+    if delivery.is_stored {
+        r#"$1, $2, $3, type => $5, "position" => $6::bigint"#
+    } else {
+        // The NULL spares the server planning a default.
+        r#"$1, $2, $3, $4, type => $5, "position" => $6::bigint,
+            message_key => $7, headers => $8::jsonb, payload_text => NULL"#
+    }
+}
 
 /// Returns an expression that passes messages to a function, or to its twin for batches. Its value
 /// is a JSON array of the results.
@@ -24,31 +30,74 @@ fn for_each<'a>(
     consumer: &'a str,
     batch: &[&Delivery<'a, '_>],
 ) -> (String, Vec<Value<'a>>) {
-    match batch {
-        [one] => (
-            format!("pg_catalog.json_build_array(@.{function}({MESSAGE}))"),
-            one.scalars(consumer),
-        ),
-        _ => (
-            format!("pg_catalog.to_json(@.{function}_batch({MESSAGES}))"),
-            Delivery::arrays(batch, consumer),
-        ),
+    if let [one] = batch {
+        let sql = format!(
+            "pg_catalog.json_build_array(@.{function}({}))",
+            arguments(one)
+        );
+        return (sql, one.scalars(consumer));
     }
+    // A batch cannot leave out single payloads. It has NULL for them, which never replaces one.
+    let arguments = if batch.iter().all(|it| it.is_stored) {
+        "$1, $2, $3, types => $5, positions => $6::bigint[]"
+    } else {
+        "$1, $2, $3, $4, $5, $6::bigint[], $7, $8::jsonb[]"
+    };
+    let sql = format!("pg_catalog.to_json(@.{function}_batch({arguments}))");
+    (sql, Delivery::arrays(batch, consumer))
 }
 
 /// Returns `true` if you must process the message in this transaction, and then run [`done`].
 /// Returns `false` if it is a duplicate, or if the inbox has stored it for [`poll`].
 ///
 /// If this call or your code fails, roll back and run [`record_failure`].
+///
+/// The content of a message from [`poll`] is not sent back. To pass such a message to another
+/// consumer, set its [`record`](Message::record) to `None`.
 pub fn take<'a>(consumer: &'a str, message: &'a Message<'_>) -> Call<'a, bool> {
-    let sql = format!("SELECT @.inbox_take({MESSAGE})::text");
-    Call::new(sql, Delivery::new(message).scalars(consumer), read_json)
+    let delivery = Delivery::polled(message);
+    let sql = format!("SELECT @.inbox_take({})::text", arguments(&delivery));
+    Call::new(sql, delivery.scalars(consumer), read_json)
 }
 
-/// Returns for each message whether its handler must run now.
-pub(crate) fn take_all<'a>(consumer: &'a str, batch: &[&Delivery<'a, '_>]) -> Call<'a, Vec<bool>> {
+/// Returns for each message whether its handler must run now, and who has taken them.
+pub(crate) fn take_all<'a>(
+    consumer: &'a str,
+    batch: &[&Delivery<'a, '_>],
+) -> Call<'a, (Vec<bool>, Taker)> {
     let (taken, values) = for_each("inbox_take", consumer, batch);
-    Call::new(format!("SELECT {taken}::text"), values, read_json)
+    let sql = format!(
+        "SELECT pg_catalog.json_build_array({taken}, ARRAY[
+             pg_catalog.quote_literal(pg_catalog.current_setting('role')),
+             pg_catalog.quote_literal(pg_catalog.current_setting('search_path'))])::text"
+    );
+    Call::new(sql, values, read_json)
+}
+
+/// The role and the `search_path` of a take, as SQL literals.
+#[derive(Deserialize)]
+pub(crate) struct Taker(String, String);
+
+impl Taker {
+    /// Returns statements that run [`done`] with these settings, because the handler may have chosen
+    /// some that cannot reach the inbox. They then restore the handler's, for its deferred triggers.
+    ///
+    /// Calling `inbox_done` with the take would be simpler, but would let a handler commit.
+    pub(crate) fn done(&self, schema: Option<&str>) -> String {
+        let (Self(role, search_path), done) = (self, done().in_schema(schema).sql());
+        let copy = |to, from| {
+            format!("pg_catalog.set_config('{to}', pg_catalog.current_setting('{from}'), true)")
+        };
+        format!(
+            "SELECT {}, {}, pg_catalog.set_config('role', {role}, true),
+                 pg_catalog.set_config('search_path', {search_path}, true);
+             {done}, {}, {}",
+            copy("inbox_handler.role", "role"),
+            copy("inbox_handler.search_path", "search_path"),
+            copy("role", "inbox_handler.role"),
+            copy("search_path", "inbox_handler.search_path"),
+        )
+    }
 }
 
 /// Allows the transaction of [`take`] to commit. Run it last: it fails in an aborted transaction,
@@ -59,8 +108,9 @@ pub fn done<'a>() -> Call<'a, ()> {
 
 /// Stores a message for [`poll`]. Returns `false` for a duplicate.
 pub fn put<'a>(consumer: &'a str, message: &'a Message<'_>) -> Call<'a, bool> {
-    let sql = format!("SELECT @.inbox_put({MESSAGE})::text");
-    Call::new(sql, Delivery::new(message).scalars(consumer), read_json)
+    let delivery = Delivery::new(message);
+    let sql = format!("SELECT @.inbox_put({})::text", arguments(&delivery));
+    Call::new(sql, delivery.scalars(consumer), read_json)
 }
 
 /// Returns for each message whether it is new.
@@ -73,7 +123,7 @@ pub(crate) fn put_all<'a>(consumer: &'a str, batch: &[&Delivery<'a, '_>]) -> Cal
 /// message after the commit.
 ///
 /// Pass the `sqlstate` of a database error, so that a conflict with another transaction uses no
-/// attempt.
+/// attempt. If the database cannot encode the error text, the call fails with 22P05.
 pub fn record_failure<'a>(
     consumer: &'a str,
     message: &'a Message<'_>,
@@ -81,7 +131,13 @@ pub fn record_failure<'a>(
     sqlstate: Option<&'a str>,
     retries: Retries,
 ) -> Call<'a, Recorded> {
-    record_failure_of(consumer, &Delivery::new(message), error, sqlstate, retries)
+    record_failure_of(
+        consumer,
+        &Delivery::polled(message),
+        error,
+        sqlstate,
+        retries,
+    )
 }
 
 pub(crate) fn record_failure_of<'a>(
@@ -96,8 +152,33 @@ pub(crate) fn record_failure_of<'a>(
     values.push(Value::Text(sqlstate.map(Cow::Borrowed)));
     values.extend(retries.values());
     let sql = format!(
-        "SELECT pg_catalog.to_json(@.inbox_record_failure({MESSAGE}, error => $9, sqlstate => $10,
-             max_attempts => $11::integer, backoff => $12::interval))::text"
+        "SELECT pg_catalog.to_json(@.inbox_record_failure({}, error => $9, sqlstate => $10,
+             max_attempts => $11::integer, backoff => $12::interval))::text",
+        arguments(delivery)
+    );
+    Call::new(sql, values, read_json)
+}
+
+/// Does the same as [`record_failure`], but uses no attempt, and the message is due after exactly
+/// `delay`. With no delay, it gives a polled message back.
+pub fn postpone<'a>(
+    consumer: &'a str,
+    message: &'a Message<'_>,
+    delay: Duration,
+) -> Call<'a, Recorded> {
+    postpone_of(consumer, &Delivery::polled(message), delay)
+}
+
+pub(crate) fn postpone_of<'a>(
+    consumer: &'a str,
+    delivery: &Delivery<'a, '_>,
+    delay: Duration,
+) -> Call<'a, Recorded> {
+    let mut values = delivery.scalars(consumer);
+    values.push(interval(Some(delay)));
+    let sql = format!(
+        "SELECT pg_catalog.to_json(@.inbox_postpone({}, delay => $9::interval))::text",
+        arguments(delivery)
     );
     Call::new(sql, values, read_json)
 }
@@ -116,7 +197,8 @@ pub struct Polled {
 /// Leases up to `max_messages` stored messages that are due, those of a context in order. Commit,
 /// and then [`take`] each one in a transaction of its own.
 ///
-/// `retries` applies to messages that have crashed their consumer.
+/// A poll ends at 16 MiB, so only an empty result means that nothing is due. `retries` applies to
+/// messages that have crashed their consumer.
 pub fn poll(
     consumer: &str,
     max_messages: usize,
@@ -152,13 +234,13 @@ pub(crate) fn poll_in<'a>(
         "SELECT pg_catalog.json_build_object(
                  'record', m.message_id, 'message_type', COALESCE(m.type, $1), 'id', m.id,
                  'context', m.context, 'position', m.\"position\", 'headers', m.headers,
-                 'extra', m.alone)::text,
+                 'attempts', m.attempts, 'extra', m.alone)::text,
              m.payload, m.message_key
          FROM @.inbox_poll(
              $1, $2::integer, $3::interval, $4::integer, $5::interval, $6, $7::integer) AS m",
         [
             text(consumer),
-            text(max_messages.min(BATCH_LIMIT).to_string()),
+            text(max_messages.clamp(1, BATCH_LIMIT).to_string()),
             interval(Some(lease)),
             attempts,
             backoff,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use sequential_inbox_client::{Consumer, Error, HandlerError, Status};
 use tokio::{sync::oneshot, task::block_in_place};
 
-use crate::setting::{Inbox, both, message, write};
+use crate::setting::{Inbox, assert_stream, both, message, stream, write, write_all};
 
 /// Two rows that transactions change at the same time.
 fn accounts(inbox: &Inbox) {
@@ -180,4 +180,33 @@ async fn only_conflicts_run_again_and_only_a_few_times() {
         assert_eq!(attempts, expected, "{sqlstate}");
     }
     assert!(inbox.ledger().is_empty());
+}
+
+/// Each repetition would wait for `deadlock_timeout` again, and lock as many rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_is_halved_at_its_first_deadlock() {
+    for is_named in [false, true] {
+        let inbox = Inbox::with_stream();
+        let (mut client, messages) = (inbox.connect().await, stream(8, 2));
+        let mut sizes = Vec::new();
+        let results = Consumer::new("stream")
+            .process_batch(&mut client, &messages, |tx, messages| {
+                sizes.push(messages.len());
+                Box::pin(async move {
+                    if messages.len() <= 2 {
+                        return write_all(tx, messages).await;
+                    }
+                    let error = tx.batch_execute(&raise("40P01")).await.unwrap_err();
+                    Err(if is_named {
+                        messages[1].failed(error)
+                    } else {
+                        error.into()
+                    })
+                })
+            })
+            .await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert_eq!(sizes, [8, 4, 2, 2, 4, 2, 2]);
+        assert_stream(&inbox.ledger(), 8, 2);
+    }
 }

@@ -376,8 +376,8 @@ async fn g5_a_stored_message_that_ends_its_consumer_holds_up_no_other_context() 
             }
             assert_eq!(inbox.ledger(), ["evt-3"]);
         }
-        // Only a crash after an expired lease counts.
-        assert_eq!(crashes, 4);
+        // The first crash does not count. After it, the message stays alone.
+        assert_eq!(crashes, 3);
         let [dead_letter] = &inbox.dead_letters()[..] else {
             panic!("{:?}", inbox.dead_letters());
         };

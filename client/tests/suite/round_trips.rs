@@ -1,8 +1,11 @@
 //! Over a network, the number of requests decides the throughput.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
 use inbox_test_support::cluster;
@@ -113,4 +116,44 @@ async fn a_backlog_is_swept_or_drained_in_batches() {
         }
         assert_stream(&inbox.ledger(), 300, 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_content_of_a_stored_message_is_not_sent_back() {
+    const SIZE: usize = 100_000;
+    let inbox = Inbox::with_stream();
+    let consumer = Consumer::new("stream").retry_after(Duration::ZERO);
+    let mut messages = stream(4, 2);
+    for message in &mut messages {
+        message.payload = vec![7; SIZE].into();
+        message.key = Some(message.payload.clone());
+        message.headers = "7".repeat(SIZE).into();
+    }
+    consumer
+        .put_batch(&mut inbox.connect().await, &messages)
+        .await
+        .unwrap();
+
+    let server = TcpStream::connect((cluster().host(), cluster().port()))
+        .await
+        .unwrap();
+    let (from_server, mut to_server) = server.into_split();
+    let (requests, mut from_client) = io::duplex(1 << 16);
+    let sent = tokio::spawn(async move { io::copy(&mut from_client, &mut to_server).await });
+    let config: Config = inbox.database().dsn().parse().unwrap();
+    let connecting = config.connect_raw(io::join(from_server, requests), NoTls);
+    let (mut client, connection) = connecting.await.unwrap();
+    tokio::spawn(connection);
+
+    let consumer = consumer.give_up_after(2);
+    let sweep = consumer.sweep_batch(&mut client, |tx, it| poisoned(tx, it, &["003"], false));
+    let swept = sweep.await.unwrap();
+    assert_eq!((swept.processed, swept.failed), (3, 2));
+    drop(client);
+    let sent = sent.await.unwrap().unwrap();
+    assert!(sent < SIZE as u64, "{sent} bytes");
+    assert_eq!(
+        inbox.count(&format!("sequenced_message WHERE length(payload) = {SIZE}")),
+        1
+    );
 }

@@ -13,6 +13,10 @@ const ORDERS: &str = r#"SELECT inbox_declare_sequence('orders', '30 days', '[
     {"type": "paid", "releaseCondition": {"predecessor": "placed"}},
     {"type": "shipped", "releaseCondition": {"predecessor": "paid"}}]')"#;
 
+/// The sessions that wait for the lock on a table.
+pub const BLOCKED: &str =
+    "pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'";
+
 /// A database of one test with the inbox, the sequence `orders` and a table `ledger`.
 ///
 /// The test support talks to the server with the blocking driver. In a test that is a future, it
@@ -131,6 +135,12 @@ pub fn message<'a>(message_type: &'a str, id: &'a str) -> Message<'a> {
 /// Returns a plain consumer and one of the sequence. Both may process a message `placed` at once.
 pub fn both() -> [Consumer; 2] {
     [Consumer::plain("billing"), Consumer::sequence("orders")]
+}
+
+/// Returns those, and a consumer of the sequence that speaks the protocol.
+pub fn all() -> [Consumer; 3] {
+    let [plain, sequence] = both();
+    [Consumer::new("orders"), plain, sequence]
 }
 
 /// A handler that writes the message's id into the ledger.

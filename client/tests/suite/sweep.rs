@@ -1,9 +1,11 @@
 //! How much a sweep or a drain takes.
 
+use std::time::Duration;
+
 use sequential_inbox_client::Consumer;
 use tokio_util::sync::CancellationToken;
 
-use crate::setting::{Inbox, assert_stream, process, stream, write, write_all};
+use crate::setting::{BLOCKED, Inbox, assert_stream, poisoned, process, stream, write, write_all};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_call_stops_at_the_drain_limit_and_the_next_one_continues() {
@@ -73,4 +75,92 @@ async fn a_stopped_sweep_leaves_no_lease_behind() {
         .await
         .unwrap();
     assert_stream(&inbox.ledger(), 6, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sweep_that_is_stopped_during_its_poll_gives_the_messages_back() {
+    let inbox = Inbox::with_stream();
+    let (mut client, stop) = (inbox.connect().await, CancellationToken::new());
+    let consumer = Consumer::new("stream").lease(Duration::from_secs(3600));
+    consumer
+        .put_batch(&mut client, &stream(6, 2))
+        .await
+        .unwrap();
+    let blocker = inbox.connect().await;
+    blocker
+        .batch_execute("BEGIN; LOCK sequenced_message")
+        .await
+        .unwrap();
+    let stopped = consumer.clone().stop_with(stop.clone());
+    let sweep = tokio::spawn(async move { stopped.sweep_batch(&mut client, write_all).await });
+    inbox.wait_for(1, BLOCKED);
+    stop.cancel();
+    drop(blocker);
+    assert_eq!(sweep.await.unwrap().unwrap().processed, 0);
+    let swept = consumer
+        .sweep_batch(&mut inbox.connect().await, write_all)
+        .await;
+    assert_eq!(swept.unwrap().processed, 6);
+    assert_stream(&inbox.ledger(), 6, 2);
+}
+
+/// A cancel has the SQLSTATE of a statement timeout, but needs no clock.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_take_that_times_out_uses_no_attempt_and_keeps_no_lease() {
+    let inbox = Inbox::with_stream();
+    let mut client = inbox.connect().await;
+    let consumer = Consumer::new("stream")
+        .give_up_after(1)
+        .lease(Duration::from_secs(3600));
+    consumer
+        .put_batch(&mut client, &stream(2, 1))
+        .await
+        .unwrap();
+    inbox.execute(
+        "CREATE SEQUENCE takes;
+         CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS
+             'BEGIN PERFORM pg_cancel_backend(pg_backend_pid()); PERFORM pg_sleep(600); END';
+         CREATE TRIGGER cancel BEFORE DELETE ON sequenced_message FOR EACH ROW
+             WHEN (nextval('takes') = 1) EXECUTE FUNCTION cancel()",
+    );
+    let swept = consumer
+        .sweep(&mut client, |tx, it| Box::pin(write(tx, it)))
+        .await;
+    assert_eq!(swept.unwrap().failed, 0);
+    assert_eq!(
+        inbox.count("sequenced_message WHERE attempts > 0 OR leased_until > now()"),
+        0
+    );
+    inbox.make_due();
+    consumer.sweep_batch(&mut client, write_all).await.unwrap();
+    assert_stream(&inbox.ledger(), 2, 1);
+    assert!(inbox.value::<bool>("SELECT last_value > 2 FROM takes"));
+}
+
+/// Without its payload, the inbox refuses it as a new message.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_is_deleted_after_the_poll_is_sent_whole() {
+    let inbox = Inbox::with_stream();
+    let (consumer, mut client) = (Consumer::new("stream"), inbox.connect().await);
+    consumer
+        .put_batch(&mut client, &stream(2, 2))
+        .await
+        .unwrap();
+    let other = &inbox.connect().await;
+    let sweep = consumer.sweep_batch(&mut client, |tx, messages| {
+        Box::pin(async move {
+            if messages.len() == 2 {
+                tx.batch_execute("ROLLBACK").await?;
+                other.batch_execute("SELECT inbox_reset()").await?;
+                return Err("the halves are taken again".into());
+            }
+            poisoned(tx, messages, &["001"], false).await
+        })
+    });
+    sweep.await.unwrap();
+    assert_eq!(
+        inbox.count("sequenced_message WHERE attempts = 1 AND payload = 'SECRET'"),
+        1
+    );
+    assert_eq!(inbox.ledger(), ["000"]);
 }

@@ -12,12 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     drivers::sqlx_options,
-    setting::{Inbox, assert_stream, stream, write},
+    setting::{BLOCKED, Inbox, assert_stream, stream, write, write_all},
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
-const BLOCKED: &str =
-    "pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'";
 const LEASED: &str = "sequenced_message WHERE leased_until > now()";
 
 fn consumer(stop: &CancellationToken) -> Consumer {
@@ -76,16 +74,23 @@ async fn only_running_messages_are_leased_and_a_stop_lets_them_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_during_a_poll_leaves_no_lease_behind() {
+async fn a_stop_during_a_poll_gives_the_message_back() {
     let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
     let blocker = put_blocked(&inbox, 30, 10).await;
-    blocker.batch_execute("LOCK sequence_type").await.unwrap();
+    blocker
+        .batch_execute("LOCK sequenced_message")
+        .await
+        .unwrap();
     let workers = start(&consumer(&stop).poll_interval(HOUR), inbox.pool(4));
     inbox.wait_for(1, &format!("{BLOCKED} AND query ~ 'inbox_poll'"));
     stop.cancel();
     drop(blocker);
-    assert_eq!(workers.await.unwrap().unwrap().processed, 1);
-    assert_eq!((inbox.count("ledger"), inbox.count(LEASED)), (1, 0));
+    assert_eq!(workers.await.unwrap().unwrap().processed, 0);
+    assert_eq!((inbox.count("ledger"), inbox.count(LEASED)), (0, 0));
+    assert_eq!(
+        inbox.count("inbox_poll('stream', 30) WHERE NOT alone AND attempts = 0"),
+        30
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,4 +195,78 @@ async fn g11_a_wrong_configuration_ends_the_workers() {
         .work(|| pool.get(), 0, |tx, it| Box::pin(write(tx, it)))
         .await;
     assert!(result.unwrap_err().to_string().contains("at least 1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_that_hangs_alone_holds_up_the_others_for_one_lease() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let consumer = consumer(&stop)
+        .lease(Duration::from_secs(1))
+        .retry_after(Duration::ZERO);
+    let (mut client, messages) = (inbox.connect().await, stream(4, 4));
+    consumer.put(&mut client, &messages[0]).await.unwrap();
+    // Its consumer crashes.
+    assert_eq!(inbox.count("inbox_poll('stream', lease => '0')"), 1);
+    inbox.execute("CREATE TABLE gate ()");
+    let blocker = inbox.connect().await;
+    blocker.batch_execute("BEGIN; LOCK gate").await.unwrap();
+    let (team, pool) = (consumer.clone(), inbox.pool(4));
+    let workers = tokio::spawn(async move {
+        team.work(
+            || pool.get(),
+            4,
+            |tx, it| {
+                Box::pin(async move {
+                    if it.id == "000" {
+                        tx.batch_execute("TABLE gate").await?;
+                    }
+                    write(tx, it).await
+                })
+            },
+        )
+        .await
+    });
+    inbox.wait_for(1, BLOCKED);
+    assert_eq!(inbox.count("sequenced_message WHERE leased_alone"), 1);
+    consumer
+        .put_batch(&mut client, &messages[1..])
+        .await
+        .unwrap();
+    inbox.wait_for(3, "ledger");
+    drop(blocker);
+    inbox.wait_for(4, "ledger");
+    stop.cancel();
+    assert_eq!(workers.await.unwrap().unwrap().failed, 0);
+}
+
+/// A poll ends at 16 MiB.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_poll_does_not_mean_that_nothing_is_due() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let consumer = consumer(&stop).poll_interval(HOUR);
+    let put = |ids: &str| {
+        inbox.execute(&format!(
+            "SELECT inbox_put('stream', n::text, n::text, payload_text => repeat('x', 17 << 20))
+             FROM generate_series({ids}) AS n"
+        ));
+    };
+    put("1, 2");
+    let (mut client, mut sizes) = (inbox.connect().await, Vec::new());
+    let sweep = consumer.sweep_batch(&mut client, |tx, messages| {
+        sizes.push(messages.len());
+        write_all(tx, messages)
+    });
+    sweep.await.unwrap();
+    assert_eq!(sizes, [1, 1]);
+
+    put("3, 5");
+    client
+        .batch_execute("BEGIN; LOCK ledger IN SHARE MODE")
+        .await
+        .unwrap();
+    let workers = start(&consumer, inbox.pool(4));
+    inbox.wait_for(3, BLOCKED);
+    stop.cancel();
+    drop(client);
+    assert_eq!(workers.await.unwrap().unwrap().processed, 3);
 }

@@ -153,13 +153,13 @@ fn read(delivery: &Delivery) -> Message<'_> {
     message
 }
 
-/// Your business logic. Naming the message that failed spares the client a search for it.
+/// Your business logic. No retry can cure a malformed payload, so it becomes a dead letter at once.
 fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
         let (mut orders, mut events, mut amounts) = (Vec::new(), Vec::new(), Vec::new());
         for message in messages {
             let amount = String::from_utf8_lossy(&message.payload).parse::<i64>();
-            amounts.push(amount.map_err(|it| message.failed(it))?);
+            amounts.push(amount.map_err(|it| message.failed_permanently(it))?);
             orders.push(&message.context);
             events.push(&message.message_type);
         }

@@ -7,39 +7,62 @@
 //!
 //! Run it with `DATABASE_URL=postgres://localhost/shop cargo run --package sequential-inbox-example`.
 
-use deadpool_postgres::{Manager, Pool};
-use sequential_inbox::{Consumer, HandlerError, HandlerFuture, Message};
-use tokio_postgres::{NoTls, Transaction};
+use std::{env, time::Duration};
 
-fn handle<'t>(tx: &'t Transaction<'t>, it: &'t Message<'_>) -> HandlerFuture<'t> {
-    Box::pin(async move {
-        let sql = "INSERT INTO ledger (message_id, context, payload) VALUES ($1, $2, $3)";
-        tx.execute(sql, &[&it.id, &it.context, &it.payload]).await?;
-        Ok(())
-    })
+use deadpool_postgres::{Manager, Pool};
+use sequential_inbox::{Consumer, HandlerError, Message};
+use tokio::{signal, time::sleep};
+use tokio_postgres::{NoTls, Transaction};
+use tokio_util::sync::CancellationToken;
+
+/// Your business logic. Its writes commit together with the message's claim.
+async fn handle(tx: &Transaction<'_>, m: &Message<'_>) -> Result<(), HandlerError> {
+    let sql = "INSERT INTO ledger (message_id, context, payload) VALUES ($1, $2, $3)";
+    tx.execute(sql, &[&m.id, &m.context, &m.payload]).await?;
+    Ok(())
+}
+
+/// Returns `Ok` if the message is processed, a duplicate, or stored in the inbox.
+async fn receive(billing: &Consumer, pool: &Pool, m: &Message<'_>) -> Result<(), HandlerError> {
+    let mut client = pool.get().await?;
+    let processing = billing.process(&mut client, m, |tx, m| Box::pin(handle(tx, m)));
+    match processing.await {
+        Err(error) if !error.is_stored() => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), HandlerError> {
-    let database = std::env::var("DATABASE_URL")?.parse()?;
-    let pool = Pool::builder(Manager::new(database, NoTls))
-        .max_size(8)
-        .build()?;
-    let billing = Consumer::new("billing").in_schema("inbox");
+    tracing_subscriber::fmt::init(); // The client logs each failure, without the payload.
+    let manager = Manager::new(env::var("DATABASE_URL")?.parse()?, NoTls);
+    let pool = Pool::builder(manager).max_size(8).build()?;
+    let stop = CancellationToken::new();
+    let billing = Consumer::new("billing")
+        .in_schema("inbox")
+        .stop_with(stop.clone());
 
+    let ctrl_c = async {
+        signal::ctrl_c().await?;
+        stop.cancel();
+        Ok::<_, HandlerError>(())
+    };
     let broker = async {
         for id in ["evt-1", "evt-2", "evt-1"] {
             let message = Message::new("order.paid", id, b"{}").context("order-4711");
-            let mut client = pool.get().await?;
-            match billing.process(&mut client, &message, handle).await {
-                Err(error) if !error.is_stored() => return Err(HandlerError::from(error)),
-                _ => println!("acknowledge {id}"),
+            while !stop.is_cancelled() {
+                let Err(error) = receive(&billing, &pool, &message).await else {
+                    println!("acknowledge {id}");
+                    break;
+                };
+                eprintln!("{id} will be repeated: {error}");
+                sleep(Duration::from_secs(1)).await;
             }
         }
         Ok(())
     };
-    // Until Ctrl-C, four workers process retries and the messages that have waited for them.
-    let workers = async { Ok(billing.work(|| pool.get(), 4, handle).await?) };
-    tokio::try_join!(broker, workers)?;
+    // Four workers process retries and the messages that have waited for them.
+    let workers = billing.work(|| pool.get(), 4, |tx, m| Box::pin(handle(tx, m)));
+    tokio::try_join!(ctrl_c, broker, async { Ok(workers.await?) })?;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Drives the client's calls that the Rust example makes, with the line protocol of ../README.md.
 
-use std::{env, io, process};
+use std::{env, io, process, time::Duration};
 
 use sequential_inbox_client::{Consumer, HandlerError, Message};
 use tokio_postgres::{Client, Config, NoTls, Transaction};
@@ -46,6 +46,8 @@ async fn handle(db: &Transaction<'_>, message: &Message<'_>, name: &str) -> Resu
         "swallow" => drop(db.batch_execute("SELECT 1 / 0").await),
         end @ ("commit" | "rollback") => db.batch_execute(end).await?,
         "crash" => process::exit(1),
+        "permanent" => return Err(message.failed_permanently("the handler refused")),
+        "postpone" => return Err(message.postponed(Duration::from_secs(3600))),
         "raise" | "idle" => return Err("the handler failed \0".into()),
         _ => {}
     }
