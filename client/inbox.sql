@@ -375,7 +375,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_releasable(sequence_type, sequence_instance, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_overdue_reason(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_complete(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_closed_retention(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_waits_for(bigint, text[])']),
@@ -1684,7 +1683,7 @@ BEGIN
 END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
--- transaction inserts or deletes the same claim.
+-- transaction inserts or deletes the same claim. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1735,6 +1734,7 @@ END $$;
 
 -- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another
 -- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
+-- Expects the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
 LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
@@ -1765,7 +1765,7 @@ BEGIN
 END $$;
 
 -- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims
--- were inserted.
+-- were inserted. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -1808,7 +1808,7 @@ END $$;
 
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
--- them since.
+-- them since. Expects the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -1851,7 +1851,7 @@ BEGIN
 END $$;
 
 -- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
--- is no such claim.
+-- is no such claim. Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_plain_claim(
     type text, key text, new_processed_at timestamptz, new_attempts integer, new_attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -1887,7 +1887,7 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of a plain consumer. Returns its attempts as "failures".
+-- Deletes the claim of a plain consumer. Returns its attempts as "failures". Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
     type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$
@@ -2706,7 +2706,7 @@ BEGIN
         WHERE c.message_type = type AND c.idempotence_id = key);
 END $$;
 
--- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot.
+-- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -2723,7 +2723,8 @@ BEGIN
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
--- Whether a message is claimed under one of these claim names.
+-- Whether a message is claimed under one of these claim names. Takes the gate, and the claims under the names of
+-- streams.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2765,6 +2766,7 @@ BEGIN
     RETURN @extschema@._inbox_ring_has(of_type, key);
 END $$;
 
+-- Does _inbox_insert_claim() for a sequence, with the same locks.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -2795,7 +2797,7 @@ END $$;
 
 -- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
 -- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
--- back).
+-- back). Expects the declarations to be locked, and takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -2807,7 +2809,7 @@ END $$;
 
 -- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
 -- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
--- message "is_unfinished".
+-- message "is_unfinished". Expects the instance to be locked, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -2830,7 +2832,8 @@ BEGIN
     END IF;
 END $$;
 
--- Deletes a claim even if its message is processed. Returns whether the ring had it.
+-- Deletes a claim even if its message is processed. Returns whether the ring had it. Takes the gate, and locks the
+-- claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -2865,7 +2868,7 @@ BEGIN
 END $$;
 
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
--- table keeps it for a whole retention from now on.
+-- table keeps it for a whole retention from now on. Takes the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -2884,7 +2887,7 @@ BEGIN
 END $$;
 
 -- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow
--- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes.
+-- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes. Takes the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -2908,7 +2911,7 @@ BEGIN
 END $$;
 
 -- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
--- never packed.
+-- never packed. Expects the instance or the record to be locked, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
     declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
@@ -2931,7 +2934,7 @@ BEGIN
     END IF;
 END $$;
 
--- Keeps the number of failures in a claim, for the next failure.
+-- Keeps the number of failures in a claim, for the next failure. Expects the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -2946,7 +2949,8 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim.
+-- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim. Takes the gate, and
+-- locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3025,7 +3029,8 @@ BEGIN
 END $$;
 
 -- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its
--- instance would be a duplicate, although nobody has handled it.
+-- instance would be a duplicate, although nobody has handled it. The DELETE has locked the instance; this locks the
+-- claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -3058,7 +3063,7 @@ END $$;
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
 -- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
--- ones.
+-- ones. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3150,7 +3155,8 @@ BEGIN
 END $$;
 
 -- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
--- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
+-- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since. Expects
+-- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
     declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
 RETURNS void
@@ -3200,6 +3206,7 @@ BEGIN
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
+-- Locks only those claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
     type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
@@ -3229,7 +3236,7 @@ END $$;
 -- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim
 -- in this table. Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of
 -- a round through all ids. Returns whether a tenth of those had expired: then another call pays off, and so expired
--- rows never take more than about that share.
+-- rows never take more than about that share. Locks the expired claims and the cursor.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -3358,6 +3365,7 @@ BEGIN
 END $$;
 
 -- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
+-- Expects the declarations to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration(sequence text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3828,6 +3836,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_error_entry(error text) RETURNS js
 LANGUAGE sql RETURN jsonb_build_array(jsonb_build_object('at', clock_timestamp(), 'error', left(error, 2000)));
 
 -- Raises 40001 if a message was stored after this transaction's snapshot. Only the unique index sees such a record.
+-- Expects the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_record(type text, key text, instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3841,6 +3850,7 @@ BEGIN
 END $$;
 
 -- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
+-- Locks the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -3861,7 +3871,7 @@ END $$;
 
 -- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
 -- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
--- has claimed it in the meantime.
+-- has claimed it in the meantime. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(
     declared @extschema@.sequence_type, message @extschema@.sequenced_message)
 RETURNS boolean
@@ -4656,14 +4666,6 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
 END $$;
 
--- What inbox_check() says about such a message if it still waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
-LANGUAGE sql IMMUTABLE AS $$
-SELECT 'waits, although ' || CASE (declared).ordering
-    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed'
-        WHEN 'position' THEN 'it is next'
-END $$;
-
 -- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(
     declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true)
@@ -4740,6 +4742,7 @@ BEGIN
 END $$;
 
 -- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
+-- Expects the instance to be locked.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
     declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
@@ -4808,7 +4811,7 @@ BEGIN
 END $$;
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
--- Releases what waited for a message that has left this instance. The library calls this, too.
+-- Releases what waited for a message that has left this instance. The library calls this, too. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -4997,7 +5000,7 @@ BEGIN
 END $$;
 
 -- Does the same, but leaves out a message that another transaction has in flight. Halving finds that one with few
--- subtransactions: above 64, every snapshot on the server gets slower.
+-- subtransactions: above 64, every snapshot on the server gets slower. Locks the records without waiting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, retries bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -5251,7 +5254,8 @@ BEGIN
         FROM unnest(contexts) AS c (context));
 END $$;
 
--- Creates the missing "instances" of the messages "ns", sorted by context.
+-- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
+-- new rows stay locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
     declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
 RETURNS void
@@ -5293,7 +5297,8 @@ BEGIN
         SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
 END $$;
 
--- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL.
+-- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL. It
+-- locks the others.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(
     declared @extschema@.sequence_type, contexts text[], ns integer[])
 RETURNS bigint[]
@@ -5341,7 +5346,8 @@ BEGIN
 END $$;
 
 -- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
--- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases".
+-- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases". Expects
+-- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
     ns integer[], states text[])
@@ -5418,7 +5424,8 @@ BEGIN
     FROM run r;
 END $$;
 
--- Deletes the records of messages that count as processed when this transaction commits.
+-- Deletes the records of messages that count as processed when this transaction commits. Expects their instances, or
+-- else the records, to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -5480,7 +5487,8 @@ BEGIN
     RETURN coalesce(ns, '{}');
 END $$;
 
--- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.
+-- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all. Expects the
+-- instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
     declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], labels text[],
     payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[], states text[], places bigint[])
@@ -5578,7 +5586,8 @@ BEGIN
 END $$;
 
 -- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
--- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes.
+-- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes. Locks
+-- instances, and skips locked ones.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
@@ -5610,7 +5619,7 @@ BEGIN
     RETURN changes;
 END $$;
 
--- Ends the instances whose retention is over.
+-- Ends the instances whose retention is over. Locks them, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(
     batch_size integer, OUT closed bigint, OUT expired bigint)
 LANGUAGE plpgsql AS $$
@@ -5646,7 +5655,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does one batch of each kind of work above. "more" says that one of them has a backlog.
+-- Does one batch of each kind of work above. "more" says that one of them has a backlog. Locks the declarations, then
+-- instances.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
     batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$
@@ -6361,7 +6371,8 @@ BEGIN
 END $$;
 
 -- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
--- a plain message, which holds nothing back, if need be with a substitute id.
+-- a plain message, which holds nothing back, if need be with a substitute id. Locks the instance, then the claim and
+-- the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea,
@@ -6647,7 +6658,7 @@ BEGIN
 END $$;
 
 -- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
--- NULL.
+-- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
     positions bigint[],
@@ -6731,6 +6742,7 @@ BEGIN
         ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
 END $$;
 
+-- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
     intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])
@@ -7014,7 +7026,7 @@ END $$;
 
 -- Leases a suspect, or else up to this many messages. The first round takes few contexts with long runs: that is
 -- cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many
--- contexts as it takes.
+-- contexts as it takes. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
     lease interval,
@@ -7104,6 +7116,7 @@ COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
 -- Pausing a consumer. A pause takes no lock, so running handlers finish.
 
+-- Locks only its own row.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -7139,6 +7152,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
 -- Claiming messages, without regard to their order.
 
+-- Only if it creates the instance does it lock the declarations and the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -7164,7 +7178,8 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
     'returns the id of the sequence instance of a context, and creates the instance if there is none';
 
--- Claims a message for a plain consumer. Returns false for a duplicate.
+-- Claims a message for a plain consumer. Returns false for a duplicate. Takes the gate and the claim, and locks the
+-- record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -7209,7 +7224,7 @@ BEGIN
 END $$;
 
 -- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
--- for a duplicate.
+-- for a duplicate. Locks the declarations, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
@@ -7238,6 +7253,7 @@ BEGIN
     RETURN false;
 END $$;
 
+-- Takes the gate and the claims, and locks their records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7273,6 +7289,7 @@ BEGIN
         ORDER BY given.place);
 END $$;
 
+-- Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -7289,6 +7306,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
     'merges attributes into the claim of a plain consumer; false: there is no such claim';
 
+-- Locks the claim, then the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -7313,7 +7331,7 @@ COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
     'deletes the claim of a plain consumer, so that a replay is processed again; false: there is no such claim';
 -- Receiving the messages of declared sequences. Each edition has its own inbox_receive(), which calls _inbox_receive().
 
--- Returns the declaration of a message type, and checks the arguments of inbox_receive().
+-- Returns the declaration of a message type, and checks the arguments of inbox_receive(). Locks the declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text)
 RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
@@ -7339,6 +7357,7 @@ BEGIN
     RETURN declared;
 END $$;
 
+-- Takes the locks of _inbox_receive(), or none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
     type text, key text, context text, payload bytea, message_key bytea, headers jsonb, place bigint,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
@@ -7368,6 +7387,7 @@ EXCEPTION
         released := false;
 END $$;
 
+-- Locks the declarations and the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     message_type text, idempotence_id text, context_id text,
     payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
@@ -7423,6 +7443,7 @@ BEGIN
     decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
 
+-- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
     message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
     message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
@@ -7489,7 +7510,8 @@ BEGIN
     RETURN @extschema@._inbox_hand_out(declared, instance, first, true);
 END $$;
 
--- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it.
+-- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it. Locks the record and
+-- takes the claim, under the caller's lock timeout.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(message_id bigint) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -7534,7 +7556,8 @@ EXCEPTION
         RETURN NULL;
 END $$;
 
--- Hands out a message of any instance or plain consumer.
+-- Hands out a message of any instance or plain consumer. Locks its instance, its claim and its record, and skips locked
+-- ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -7596,7 +7619,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Without sorting, it reads due messages through an index and stops at the first one.
+-- Without sorting, it reads due messages through an index and stops at the first one. Locks the instance, then the
+-- claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_next(instance bigint DEFAULT NULL, consumers text[] DEFAULT NULL)
 RETURNS TABLE (
     message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,
@@ -7653,7 +7677,8 @@ BEGIN
 END $$;
 
 -- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
--- is already processed or skipped, or if another instance has accepted it since.
+-- is already processed or skipped, or if another instance has accepted it since. Expects the instance to be locked, and
+-- takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea,
@@ -7682,6 +7707,7 @@ BEGIN
     RETURN claim.is_deleted;
 END $$;
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
@@ -7727,6 +7753,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
     message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
 RETURNS boolean
@@ -7750,6 +7777,7 @@ COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
 -- Attempt counting and backoff for consumers of inbox_claim(), inbox_receive() and inbox_next(). For them a resend
 -- wins, so a message can fail before it is due, which inbox_record_failure() would ignore.
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
     consumer text, id text, context text, payload bytea, error text,
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
@@ -7803,6 +7831,7 @@ BEGIN
     PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7830,6 +7859,7 @@ COMMENT ON FUNCTION @extschema@.inbox_retry IS
     'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due '
     'at once';
 
+-- Expects the instance to be locked, and takes the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_force(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS boolean
@@ -7845,6 +7875,7 @@ BEGIN
     RETURN true;
 END $$;
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7858,6 +7889,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_force IS
     'changes a WAITING or FAILED message to READY, even if a predecessor is missing';
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7894,6 +7926,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip IS
     'ends a message without processing it; its successors treat it as processed';
 
+-- Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7913,6 +7946,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip_gap IS
     'position ordering: skips the missing positions before the next stored message; false: none is missing';
 
+-- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -7934,6 +7968,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_force_all IS
     'calls inbox_force() for all waiting and failed messages of an instance, except rejected ones';
 
+-- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -9210,7 +9245,11 @@ BEGIN
         SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
         overdue := @extschema@._inbox_releasable(declared, instance, false);
         RETURN QUERY
-            SELECT @extschema@._inbox_overdue_reason(declared), m.message_type, m.idempotence_id, m.sequence_instance_id
+            SELECT 'waits, although ' || CASE declared.ordering
+                WHEN 'arrival' THEN 'it is the first in line'
+                WHEN 'conditions' THEN 'its predecessors have passed'
+                ELSE 'it is next'
+            END, m.message_type, m.idempotence_id, m.sequence_instance_id
             FROM @extschema@.sequenced_message m WHERE m.id = ANY (overdue) AND m.state = 'WAITING';
     END LOOP;
     RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint
@@ -9233,123 +9272,31 @@ COMMENT ON FUNCTION @extschema@.inbox_check IS
     'tables';
 -- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
 -- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id uuid) RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
-    message_type text, idempotence_id uuid, sequence_instance_id bigint)
-RETURNS text
-LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
-LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
-COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
-    message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
-    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
-    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
-RETURNS boolean
-LANGUAGE sql RETURN @extschema@.inbox_fail(
-    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
-    "position");
-COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
-RETURNS TABLE (
-    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
-    attempts integer, last_error text)
-LANGUAGE sql STABLE ROWS 2
-BEGIN ATOMIC
-    SELECT * FROM @extschema@.inbox_lookup(id1, id2::text);
-END;
-COMMENT ON FUNCTION @extschema@.inbox_lookup(text, uuid) IS 'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-    message_type text, idempotence_id uuid, context_id text,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE sql
-BEGIN ATOMIC
-    SELECT * FROM @extschema@.inbox_receive(
-        message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
-END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-    message_type text, idempotence_id text, context_id uuid,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE sql
-BEGIN ATOMIC
-    SELECT * FROM @extschema@.inbox_receive(
-        message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
-END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
-    'the same for a uuid';
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-    message_type text, idempotence_id uuid, context_id uuid,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE sql
-BEGIN ATOMIC
-    SELECT * FROM @extschema@.inbox_receive(
-        message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
-END;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
-    'the same for a uuid';
-
--- The consumer protocol takes a uuid as the id, as the context, or as both. The other arguments stay as they are.
+--
+-- Each signature with a uuid in install/functions.sql becomes a wrapper of its text version, with the same arguments.
 DO $$
 DECLARE
     overload record;
 BEGIN
     FOR overload IN
-        SELECT p.proname AS name, pg_get_function_result(p.oid) AS result, v.id, v.context,
-            split_part(pg_get_function_arguments(p.oid), 'context text DEFAULT NULL::text', 2) AS other_arguments,
-            substr(oidvectortypes(p.proargtypes), length('text, text, text') + 1) AS other_types,
-            '"' || array_to_string(p.proargnames[4:], '", "') || '"' AS other_names
-        FROM pg_proc p
-        CROSS JOIN (VALUES ('uuid', 'text DEFAULT NULL'), ('text', 'uuid'), ('uuid', 'uuid')) AS v (id, context)
-        WHERE p.oid IN (
-            SELECT o.id FROM @extschema@._inbox_objects() o
-            WHERE o.name IN ('inbox_take', 'inbox_put', 'inbox_record_failure', 'inbox_postpone')
-              AND o.identity !~ ',uuid')
+        SELECT f.signature, p.proname AS name, pg_get_function_result(p.oid) AS result,
+            regexp_replace(pg_get_function_arguments(p.oid),
+                '[[:<:]](' || a.uuids || ') text( DEFAULT NULL::text){0,1}', chr(92) || '1 uuid', 'g') AS arguments,
+            CASE WHEN p.proretset THEN 'STABLE ROWS ' || p.prorows END AS options,
+            format(CASE p.prorettype WHEN 'record'::regtype THEN 'BEGIN ATOMIC SELECT * FROM %s; END'
+                ELSE 'RETURN %s' END,
+                format('@extschema@.%I(%s)', p.proname, a.call)) AS body
+        FROM @extschema@._inbox_functions() f
+        JOIN pg_proc p ON p.oid = to_regprocedure('@extschema@.' || replace(f.signature, 'uuid', 'text'))
+        CROSS JOIN LATERAL (
+            SELECT string_agg(u.name, '|') FILTER (WHERE u.type ~ 'uuid') AS uuids,
+                string_agg(concat(quote_ident(u.name), CASE WHEN u.type ~ 'uuid' THEN '::text' END), ', ') AS call
+            FROM unnest(p.proargnames[:p.pronargs], string_to_array(f.signature, ',')) AS u (name, type)) AS a
+        WHERE f.audience = 'public' AND f.signature ~ 'uuid'
     LOOP
-        EXECUTE format(
-            'CREATE OR REPLACE FUNCTION @extschema@.%1$I(consumer text, id %s, context %s %s) RETURNS %s '
-            'LANGUAGE sql RETURN @extschema@.%1$I(consumer, id::text, context::text, %6$s)',
-            overload.name, overload.id, overload.context, overload.other_arguments, overload.result,
-            overload.other_names);
-        EXECUTE format(
-            'COMMENT ON FUNCTION @extschema@.%I(text, %s, %s %s) IS %L',
-            overload.name, overload.id, left(overload.context, 4), overload.other_types, 'the same for a uuid');
+        EXECUTE format('CREATE OR REPLACE FUNCTION @extschema@.%I(%s) RETURNS %s LANGUAGE sql %s %s',
+            overload.name, overload.arguments, overload.result, overload.options, overload.body);
+        EXECUTE format('COMMENT ON FUNCTION @extschema@.%s IS %L', overload.signature, 'the same for a uuid');
     END LOOP;
 END $$;
 -- Without the library there are no counters. The version keeps its label, so that one dashboard serves both editions.

@@ -49,7 +49,11 @@ BEGIN
         SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
         overdue := @extschema@._inbox_releasable(declared, instance, false);
         RETURN QUERY
-            SELECT @extschema@._inbox_overdue_reason(declared), m.message_type, m.idempotence_id, m.sequence_instance_id
+            SELECT 'waits, although ' || CASE declared.ordering
+                WHEN 'arrival' THEN 'it is the first in line'
+                WHEN 'conditions' THEN 'its predecessors have passed'
+                ELSE 'it is next'
+            END, m.message_type, m.idempotence_id, m.sequence_instance_id
             FROM @extschema@.sequenced_message m WHERE m.id = ANY (overdue) AND m.state = 'WAITING';
     END LOOP;
     RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint

@@ -10,6 +10,7 @@ BEGIN
     PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -37,6 +38,7 @@ COMMENT ON FUNCTION @extschema@.inbox_retry IS
     'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due '
     'at once';
 
+-- Expects the instance to be locked, and takes the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_force(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS boolean
@@ -52,6 +54,7 @@ BEGIN
     RETURN true;
 END $$;
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -65,6 +68,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_force IS
     'changes a WAITING or FAILED message to READY, even if a predecessor is missing';
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -101,6 +105,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip IS
     'ends a message without processing it; its successors treat it as processed';
 
+-- Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -120,6 +125,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip_gap IS
     'position ordering: skips the missing positions before the next stored message; false: none is missing';
 
+-- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -141,6 +147,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_force_all IS
     'calls inbox_force() for all waiting and failed messages of an instance, except rejected ones';
 
+-- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE

@@ -50,7 +50,7 @@ BEGIN
 END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
--- transaction inserts or deletes the same claim.
+-- transaction inserts or deletes the same claim. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -101,6 +101,7 @@ END $$;
 
 -- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another
 -- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
+-- Expects the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
 LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
@@ -131,7 +132,7 @@ BEGIN
 END $$;
 
 -- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims
--- were inserted.
+-- were inserted. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -174,7 +175,7 @@ END $$;
 
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
--- them since.
+-- them since. Expects the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -217,7 +218,7 @@ BEGIN
 END $$;
 
 -- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
--- is no such claim.
+-- is no such claim. Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_plain_claim(
     type text, key text, new_processed_at timestamptz, new_attempts integer, new_attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -253,7 +254,7 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of a plain consumer. Returns its attempts as "failures".
+-- Deletes the claim of a plain consumer. Returns its attempts as "failures". Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
     type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$

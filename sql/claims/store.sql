@@ -60,7 +60,7 @@ BEGIN
         WHERE c.message_type = type AND c.idempotence_id = key);
 END $$;
 
--- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot.
+-- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -77,7 +77,8 @@ BEGIN
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
--- Whether a message is claimed under one of these claim names.
+-- Whether a message is claimed under one of these claim names. Takes the gate, and the claims under the names of
+-- streams.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -119,6 +120,7 @@ BEGIN
     RETURN @extschema@._inbox_ring_has(of_type, key);
 END $$;
 
+-- Does _inbox_insert_claim() for a sequence, with the same locks.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -149,7 +151,7 @@ END $$;
 
 -- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
 -- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
--- back).
+-- back). Expects the declarations to be locked, and takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -161,7 +163,7 @@ END $$;
 
 -- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
 -- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
--- message "is_unfinished".
+-- message "is_unfinished". Expects the instance to be locked, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -184,7 +186,8 @@ BEGIN
     END IF;
 END $$;
 
--- Deletes a claim even if its message is processed. Returns whether the ring had it.
+-- Deletes a claim even if its message is processed. Returns whether the ring had it. Takes the gate, and locks the
+-- claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -219,7 +222,7 @@ BEGIN
 END $$;
 
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
--- table keeps it for a whole retention from now on.
+-- table keeps it for a whole retention from now on. Takes the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -238,7 +241,7 @@ BEGIN
 END $$;
 
 -- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow
--- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes.
+-- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes. Takes the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -262,7 +265,7 @@ BEGIN
 END $$;
 
 -- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
--- never packed.
+-- never packed. Expects the instance or the record to be locked, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
     declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
@@ -285,7 +288,7 @@ BEGIN
     END IF;
 END $$;
 
--- Keeps the number of failures in a claim, for the next failure.
+-- Keeps the number of failures in a claim, for the next failure. Expects the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -300,7 +303,8 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim.
+-- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim. Takes the gate, and
+-- locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -379,7 +383,8 @@ BEGIN
 END $$;
 
 -- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its
--- instance would be a duplicate, although nobody has handled it.
+-- instance would be a duplicate, although nobody has handled it. The DELETE has locked the instance; this locks the
+-- claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

@@ -1,7 +1,7 @@
 -- The claim store for many claims at once. store.sql says where a claim lives.
 
 -- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
--- ones.
+-- ones. Takes the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -93,7 +93,8 @@ BEGIN
 END $$;
 
 -- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
--- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since.
+-- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since. Expects
+-- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
     declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
 RETURNS void
@@ -143,6 +144,7 @@ BEGIN
 END $$;
 
 -- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
+-- Locks only those claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
     type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
@@ -172,7 +174,7 @@ END $$;
 -- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim
 -- in this table. Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of
 -- a round through all ids. Returns whether a tenth of those had expired: then another call pays off, and so expired
--- rows never take more than about that share.
+-- rows never take more than about that share. Locks the expired claims and the cursor.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$

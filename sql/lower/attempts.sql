@@ -1,6 +1,7 @@
 -- Attempt counting and backoff for consumers of inbox_claim(), inbox_receive() and inbox_next(). For them a resend
 -- wins, so a message can fail before it is due, which inbox_record_failure() would ignore.
 
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
     consumer text, id text, context text, payload bytea, error text,
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,

@@ -1,5 +1,6 @@
 -- Claiming messages, without regard to their order.
 
+-- Only if it creates the instance does it lock the declarations and the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -25,7 +26,8 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
     'returns the id of the sequence instance of a context, and creates the instance if there is none';
 
--- Claims a message for a plain consumer. Returns false for a duplicate.
+-- Claims a message for a plain consumer. Returns false for a duplicate. Takes the gate and the claim, and locks the
+-- record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -70,7 +72,7 @@ BEGIN
 END $$;
 
 -- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
--- for a duplicate.
+-- for a duplicate. Locks the declarations, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
@@ -99,6 +101,7 @@ BEGIN
     RETURN false;
 END $$;
 
+-- Takes the gate and the claims, and locks their records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -134,6 +137,7 @@ BEGIN
         ORDER BY given.place);
 END $$;
 
+-- Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -150,6 +154,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
     'merges attributes into the claim of a plain consumer; false: there is no such claim';
 
+-- Locks the claim, then the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN

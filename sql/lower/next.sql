@@ -29,7 +29,8 @@ BEGIN
     RETURN @extschema@._inbox_hand_out(declared, instance, first, true);
 END $$;
 
--- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it.
+-- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it. Locks the record and
+-- takes the claim, under the caller's lock timeout.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(message_id bigint) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -74,7 +75,8 @@ EXCEPTION
         RETURN NULL;
 END $$;
 
--- Hands out a message of any instance or plain consumer.
+-- Hands out a message of any instance or plain consumer. Locks its instance, its claim and its record, and skips locked
+-- ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -136,7 +138,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Without sorting, it reads due messages through an index and stops at the first one.
+-- Without sorting, it reads due messages through an index and stops at the first one. Locks the instance, then the
+-- claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_next(instance bigint DEFAULT NULL, consumers text[] DEFAULT NULL)
 RETURNS TABLE (
     message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,

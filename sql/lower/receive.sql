@@ -1,6 +1,6 @@
 -- Receiving the messages of declared sequences. Each edition has its own inbox_receive(), which calls _inbox_receive().
 
--- Returns the declaration of a message type, and checks the arguments of inbox_receive().
+-- Returns the declaration of a message type, and checks the arguments of inbox_receive(). Locks the declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text)
 RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
@@ -26,6 +26,7 @@ BEGIN
     RETURN declared;
 END $$;
 
+-- Takes the locks of _inbox_receive(), or none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
     type text, key text, context text, payload bytea, message_key bytea, headers jsonb, place bigint,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
@@ -55,6 +56,7 @@ EXCEPTION
         released := false;
 END $$;
 
+-- Locks the declarations and the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     message_type text, idempotence_id text, context_id text,
     payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
@@ -110,6 +112,7 @@ BEGIN
     decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
 
+-- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
     message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
     message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)

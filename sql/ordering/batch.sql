@@ -13,7 +13,8 @@ BEGIN
         FROM unnest(contexts) AS c (context));
 END $$;
 
--- Creates the missing "instances" of the messages "ns", sorted by context.
+-- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
+-- new rows stay locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
     declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
 RETURNS void
@@ -55,7 +56,8 @@ BEGIN
         SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
 END $$;
 
--- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL.
+-- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL. It
+-- locks the others.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(
     declared @extschema@.sequence_type, contexts text[], ns integer[])
 RETURNS bigint[]
@@ -103,7 +105,8 @@ BEGIN
 END $$;
 
 -- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
--- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases".
+-- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases". Expects
+-- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
     ns integer[], states text[])
@@ -180,7 +183,8 @@ BEGIN
     FROM run r;
 END $$;
 
--- Deletes the records of messages that count as processed when this transaction commits.
+-- Deletes the records of messages that count as processed when this transaction commits. Expects their instances, or
+-- else the records, to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -242,7 +246,8 @@ BEGIN
     RETURN coalesce(ns, '{}');
 END $$;
 
--- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all.
+-- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all. Expects the
+-- instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
     declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], labels text[],
     payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[], states text[], places bigint[])

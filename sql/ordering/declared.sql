@@ -19,6 +19,7 @@ BEGIN
 END $$;
 
 -- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
+-- Expects the declarations to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration(sequence text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 DECLARE

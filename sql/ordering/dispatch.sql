@@ -106,14 +106,6 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
 END $$;
 
--- What inbox_check() says about such a message if it still waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_overdue_reason(declared @extschema@.sequence_type) RETURNS text
-LANGUAGE sql IMMUTABLE AS $$
-SELECT 'waits, although ' || CASE (declared).ordering
-    WHEN 'arrival' THEN 'it is the first in line' WHEN 'conditions' THEN 'its predecessors have passed'
-        WHEN 'position' THEN 'it is next'
-END $$;
-
 -- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(
     declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true)
@@ -190,6 +182,7 @@ BEGIN
 END $$;
 
 -- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
+-- Expects the instance to be locked.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
     declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)

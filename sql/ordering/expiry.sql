@@ -63,7 +63,8 @@ BEGIN
 END $$;
 
 -- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
--- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes.
+-- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes. Locks
+-- instances, and skips locked ones.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
@@ -95,7 +96,7 @@ BEGIN
     RETURN changes;
 END $$;
 
--- Ends the instances whose retention is over.
+-- Ends the instances whose retention is over. Locks them, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(
     batch_size integer, OUT closed bigint, OUT expired bigint)
 LANGUAGE plpgsql AS $$
@@ -131,7 +132,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does one batch of each kind of work above. "more" says that one of them has a backlog.
+-- Does one batch of each kind of work above. "more" says that one of them has a backlog. Locks the declarations, then
+-- instances.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
     batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$

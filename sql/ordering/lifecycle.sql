@@ -1,6 +1,6 @@
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
--- Releases what waited for a message that has left this instance. The library calls this, too.
+-- Releases what waited for a message that has left this instance. The library calls this, too. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -189,7 +189,7 @@ BEGIN
 END $$;
 
 -- Does the same, but leaves out a message that another transaction has in flight. Halving finds that one with few
--- subtransactions: above 64, every snapshot on the server gets slower.
+-- subtransactions: above 64, every snapshot on the server gets slower. Locks the records without waiting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, retries bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$

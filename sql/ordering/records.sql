@@ -103,6 +103,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_error_entry(error text) RETURNS js
 LANGUAGE sql RETURN jsonb_build_array(jsonb_build_object('at', clock_timestamp(), 'error', left(error, 2000)));
 
 -- Raises 40001 if a message was stored after this transaction's snapshot. Only the unique index sees such a record.
+-- Expects the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_record(type text, key text, instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -116,6 +117,7 @@ BEGIN
 END $$;
 
 -- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
+-- Locks the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -136,7 +138,7 @@ END $$;
 
 -- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
 -- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
--- has claimed it in the meantime.
+-- has claimed it in the meantime. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(
     declared @extschema@.sequence_type, message @extschema@.sequenced_message)
 RETURNS boolean

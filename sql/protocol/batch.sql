@@ -141,7 +141,7 @@ BEGIN
 END $$;
 
 -- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
--- NULL.
+-- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
     positions bigint[],
@@ -225,6 +225,7 @@ BEGIN
         ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
 END $$;
 
+-- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
     intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])

@@ -54,7 +54,8 @@ BEGIN
 END $$;
 
 -- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
--- a plain message, which holds nothing back, if need be with a substitute id.
+-- a plain message, which holds nothing back, if need be with a substitute id. Locks the instance, then the claim and
+-- the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea,

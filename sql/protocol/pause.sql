@@ -1,5 +1,6 @@
 -- Pausing a consumer. A pause takes no lock, so running handlers finish.
 
+-- Locks only its own row.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN

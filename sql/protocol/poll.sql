@@ -211,7 +211,7 @@ END $$;
 
 -- Leases a suspect, or else up to this many messages. The first round takes few contexts with long runs: that is
 -- cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many
--- contexts as it takes.
+-- contexts as it takes. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
     lease interval,
