@@ -43,6 +43,16 @@ fn exactly_the_frequent_entry_points_may_use_jit() {
     assert_same(&found, &listed, "functions without jit = off");
 }
 
+/// `finish.sql` adds planner settings to an entry point, but overrides none.
+#[test]
+fn the_catalog_has_each_setting_of_the_source() {
+    let settings = "SELECT proname || ' ' || unnest(proconfig) FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace";
+    let finish = include_str!("../../../sql/install/finish.sql");
+    assert!(INBOX_SQL.contains(finish));
+    let source = lines(&installed(&INBOX_SQL.replace(finish, "")), settings);
+    assert_eq!(&source - &lines(&installed(INBOX_SQL), settings), [].into());
+}
+
 #[test]
 fn g13_upgrades_and_moves_drop_old_functions() {
     for (new, upgrade) in [(INBOX_SQL, INBOX_SQL), (EXTENSION, MOVE)] {
@@ -57,34 +67,36 @@ fn g13_upgrades_and_moves_drop_old_functions() {
 
 #[test]
 fn g13_an_older_extension_moves_to_inbox_sql() {
-    let database = installed(&format!("{EXTENSION} VERSION '0.4.0'"));
-    database.execute(include_str!("../../../sql/move/from-extension.sql"));
-    database.execute(INBOX_SQL);
     let definitions =
         "SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace";
     let new = installed(INBOX_SQL);
-    for query in [OBJECTS, definitions] {
-        assert_same(&lines(&database, query), &lines(&new, query), "moved");
+    for version in ["0.4.0", "0.5.0"] {
+        let database = installed(&format!("{EXTENSION} VERSION '{version}'"));
+        database.execute(include_str!("../../../sql/move/from-extension.sql"));
+        database.execute(INBOX_SQL);
+        for query in [OBJECTS, definitions] {
+            assert_same(&lines(&database, query), &lines(&new, query), version);
+        }
     }
 }
 
 #[test]
 fn g13_an_inbox_without_comments_and_privileges_is_upgraded() {
-    let database = installed(RELEASED_INBOX_SQL[1]);
-    Project::new(&database).run(
+    for released in &RELEASED_INBOX_SQL[1..] {
+        let database = installed(released);
+        Project::new(&database).run(
         "pg_dump --no-comments --no-acl -f dump.sql; psql -v ON_ERROR_STOP=1 -c 'DROP SCHEMA inbox CASCADE' -f dump.sql",
     );
-    database.execute(INBOX_SQL);
-    assert_same(
-        &lines(&database, OBJECTS),
-        &lines(&installed(INBOX_SQL), OBJECTS),
-        "objects",
-    );
-    assert!(
-        !database.value::<bool>(
+        database.execute(INBOX_SQL);
+        assert_same(
+            &lines(&database, OBJECTS),
+            &lines(&installed(INBOX_SQL), OBJECTS),
+            "objects",
+        );
+        assert!(!database.value::<bool>(
             "SELECT has_function_privilege('public', 'inbox_skip(bigint)', 'EXECUTE')"
-        )
-    );
+        ));
+    }
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! The inbox in a real project: roles, dumps, default privileges, migration tools and tests.
 
+mod foreign;
 mod lists;
 mod reset;
 mod rights;
 mod schemas;
 mod settings;
+mod stored;
 mod support;
 mod tools;

@@ -10,8 +10,8 @@ use inbox_test_support::{
 };
 
 use super::support::{
-    EDITIONS, EXTENSION, MOVE, Project, Release, UPDATE, assert_same, empty, installed, lines,
-    recipe, released_extensions, released_files, select_schema, warnings,
+    EDITIONS, EXTENSION, MOVE, Project, Release, UPDATE, assert_same, installed, lines, recipe,
+    released_extensions, released_files, restored, select_schema, warnings,
 };
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -46,7 +46,8 @@ fn grant_all(database: &Database, version: &str) {
     }
     database.execute(
         "GRANT EXECUTE ON FUNCTION inbox_skip, inbox_retry, inbox_housekeeping TO extra;
-         GRANT SELECT ON inbox_dead_letters, inbox_sequences TO extra;
+         GRANT SELECT ON inbox_dead_letters TO extra;
+         GRANT SELECT ON inbox_dead_letters, inbox_sequences TO single;
          REVOKE EXECUTE ON FUNCTION inbox_claim_batch(text, text[]), inbox_next FROM limited;
          REVOKE DELETE ON inbox_claim_1 FROM limited;
          GRANT EXECUTE ON FUNCTION inbox_next TO single;
@@ -86,21 +87,6 @@ fn upgraded_with_roles(release: &Release) -> Database {
     grant_all(&database, release.version);
     database.execute(release.upgrade);
     database
-}
-
-/// Dumps a database, and restores it as the manual says.
-fn restored(database: &Database, version: &str) -> Database {
-    let copy = empty();
-    let restore = recipe(include_str!("../../../docs/installation.md"), "pg_restore");
-    let project = Project::new(database);
-    project.run("pg_dump --format=custom --file=shop.dump");
-    project.run(
-        &restore
-            .replace("0.3.0", version)
-            .replace("shop_copy", copy.name()),
-    );
-    select_schema(&copy);
-    copy
 }
 
 #[test]
@@ -203,20 +189,19 @@ fn g14_a_new_inbox_gives_web_roles_nothing() {
             database.execute(&INBOX_SQL.replace(VERSION, "99.0.0"));
         }
         let open = "role IN ('anon', 'authenticated') OR grantee = 0 AND name !~ '^_inbox_.*[(]'";
-        assert_eq!(rights(&database, open), [].into());
+        assert_eq!(
+            Vec::from_iter(rights(&database, open)),
+            ["- EXECUTE inbox_done() f"]
+        );
         database.execute("GRANT USAGE ON SCHEMA inbox TO service_role; SET ROLE service_role; SELECT inbox_claim('billing', 'm')");
     }
 }
 
 #[test]
 fn g14_an_upgrade_names_all_roles_with_default_privileges() {
-    for release in [
-        released_extensions().last(),
-        released_files(INBOX_SQL).last(),
-    ]
-    .into_iter()
-    .flatten()
-    {
+    // Later versions give the web roles nothing in the first place.
+    let releases = released_extensions().chain(released_files(INBOX_SQL));
+    for release in releases.filter(|release| release.version == "0.4.0") {
         let database = installed(DEFAULT_PRIVILEGES);
         database.execute(&release.install);
         database.execute("CREATE TABLE theirs (); GRANT USAGE ON SCHEMA inbox TO anon");
@@ -288,12 +273,14 @@ fn g13_a_role_with_single_views_still_reads_them() {
 /// That script creates the new tables before `inbox.sql` runs. This part of it needs no Citus.
 #[test]
 fn g13_the_upgrade_script_for_citus_keeps_all_rights() {
-    let database = installed(RELEASED_INBOX_SQL[1]);
-    grant_all(&database, "0.4.0");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../sql/upgrade/citus.sql");
-    assert_eq!(
-        Project::new(&database).run(&format!("psql -v schema=inbox -f '{script}'")),
-        ""
-    );
-    assert_rights(&database, &new_with_roles(INBOX_SQL), "0.4.0");
+    for release in released_files(INBOX_SQL).skip(1) {
+        let database = installed(&release.install);
+        grant_all(&database, release.version);
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../sql/upgrade/citus.sql");
+        assert_eq!(
+            Project::new(&database).run(&format!("psql -v schema=inbox -f '{script}'")),
+            ""
+        );
+        assert_rights(&database, &new_with_roles(INBOX_SQL), release.version);
+    }
 }

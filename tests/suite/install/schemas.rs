@@ -81,3 +81,12 @@ fn g13_access_is_granted_after_the_schema_is_renamed() {
         Project::new(&database).run("pg_dump --file=dump.sql");
     }
 }
+
+#[test]
+fn the_documented_command_fails_if_the_installation_does() {
+    let database = installed("CREATE VIEW inbox_consumers AS SELECT");
+    let project = Project::new(&database);
+    project.write("client/inbox.sql", INBOX_SQL);
+    let command = recipe(include_str!("../../../docs/managed.md"), "psql");
+    project.run(&format!("if {command} then exit 1; fi"));
+}

@@ -9,30 +9,21 @@ fn retention(database: &Database) -> String {
 }
 
 #[test]
-fn on_conflict_decides() {
-    let insert = "INSERT INTO inbox_setting VALUES ('claim_retention', '1 day', '')";
+fn an_insert_replaces_the_row_whatever_its_text() {
     for edition in EDITIONS {
         let database = installed(edition);
         let mut session = Session::new(&database);
-        let seed = format!("{insert} ON CONFLICT DO NOTHING");
-        session.run(&format!(
-            "PREPARE seed AS {seed}; CREATE PROCEDURE a() LANGUAGE sql AS $${seed}$$;
-             CREATE PROCEDURE b() LANGUAGE plpgsql AS $$BEGIN {seed}; END$$"
-        ));
-        let update = format!("{insert} on conflict (name) do update set description = 'mine'");
-        for statement in [
-            &seed,
-            &update,
-            "EXECUTE seed",
-            "CALL a()",
-            "CALL b()",
-            "CALL a(); TABLE inbox_setting",
+        let insert = "INSERT INTO inbox_setting VALUES ('claim_retention',";
+        session.run(&format!("PREPARE seed AS {insert} $1, '')"));
+        for (days, statement) in [
+            (1, format!("{insert} '1 day', '') -- no conflict")),
+            (2, format!("{insert} '2 days', 'a conflict')")),
+            (3, "EXECUTE seed('3 days')".to_owned()),
+            (4, format!("{insert} '4 days', '') ON CONFLICT DO NOTHING")),
         ] {
-            session.run(statement);
-            assert_eq!(retention(&database), "14 days", "{statement}");
+            session.run(&statement);
+            assert_eq!(retention(&database), format!("{days} days"));
         }
-        session.run(insert);
-        assert_eq!(retention(&database), "1 days");
     }
 }
 

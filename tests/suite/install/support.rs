@@ -152,3 +152,18 @@ pub(crate) fn warnings(database: &Database, sql: &str) -> Vec<String> {
         .filter_map(|line| line.split_once("WARNING:  "));
     warnings.map(|(_, text)| text.to_owned()).collect()
 }
+
+/// Dumps a database, and restores it as the manual says.
+pub(crate) fn restored(database: &Database, version: &str) -> Database {
+    let copy = empty();
+    let restore = recipe(include_str!("../../../docs/installation.md"), "pg_restore");
+    let project = Project::new(database);
+    project.run("pg_dump --format=custom --file=shop.dump");
+    project.run(
+        &restore
+            .replace("0.3.0", version)
+            .replace("shop_copy", copy.name()),
+    );
+    select_schema(&copy);
+    copy
+}

@@ -5,6 +5,7 @@ mod dumps;
 mod lookups;
 mod progress;
 mod restores;
+mod streams;
 mod tables;
 
 use inbox_test_support::{Database, inbox::Session, retention::rotations, wait_for};

@@ -58,8 +58,7 @@ fn a_reader_that_comes_at_the_last_moment_does_not_reset_the_timeout() {
 #[test]
 fn an_explicit_lock_timeout_is_a_hard_limit() {
     let [by_row, by_parameter] = [(); 2].map(|()| Database::new());
-    by_row
-        .execute("UPDATE inbox_setting SET value = '100 ms' WHERE name = 'rotation_lock_timeout'");
+    by_row.execute("UPDATE inbox_setting SET value = '99ms' WHERE name = 'rotation_lock_timeout'");
     by_parameter.execute(&format!(
         "ALTER DATABASE {} SET sequential_inbox.rotation_lock_timeout = '100ms'",
         by_parameter.name()
@@ -68,6 +67,14 @@ fn an_explicit_lock_timeout_is_a_hard_limit() {
         database.execute("INSERT INTO inbox_housekeeping_status VALUES (now(), 10)");
         assert!(!rotates_beside_slow_handler(&database));
     }
+}
+
+#[test]
+fn the_default_lock_timeout_grows_however_it_is_spelled() {
+    let database = Database::new();
+    database
+        .execute("UPDATE inbox_setting SET value = '100 ms' WHERE name = 'rotation_lock_timeout'");
+    assert_eq!(database.value::<i32>("SELECT _inbox_gate_timeout(3)"), 800);
 }
 
 #[test]
