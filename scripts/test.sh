@@ -42,7 +42,7 @@ run() {
 # suite NAME COMMAND…: the same, but it must run a test.
 suite() { must_test=yes run "$@"; }
 
-# The customer asks for `cargo pgrx test` in CI.
+# `cargo pgrx test` needs the cargo-pgrx of the same version as the library.
 install_cargo_pgrx() {
     wanted=$(sed -n 's/^pgrx *= *"=\([0-9.]*\)".*/\1/p' Cargo.toml)
     [ "$(cargo pgrx --version 2>/dev/null)" != "cargo-pgrx $wanted" ] || return 0

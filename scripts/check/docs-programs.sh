@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Follows the README: its install command as a role without superuser rights, its SQL, and its Python consumer, whose handler
-# fails once. Its Rust consumer must be examples/rust, which has its own test.
+# Follows the README: its install command as a role without superuser rights, its SQL, and its Python consumer in an
+# empty folder, with a handler that fails once. The programs of the README and of docs/rust.md must be those in examples/.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -10,14 +10,19 @@
 . scripts/lib/examples.sh
 install_python_libraries
 
+# code LANGUAGE: prints the README's blocks of this language.
 code() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" README.md | grep -v '^```'; }
 
-diff <(code rust) <(sed -n '/^use /,$p' examples/rust/src/main.rs) || fail "the README (<) differs from examples/rust (>)"
+diff <(code python) examples/python/worker.py || fail "the README (<) differs from examples/python/worker.py (>)"
+diff <(awk '/^```/ && is_code { exit } is_code; /^```rust/ { is_code = 1 }' docs/rust.md) \
+    <(sed -n '/^use /,$p' examples/rust/src/main.rs) || fail "docs/rust.md (<) differs from examples/rust (>)"
 
 name=readme_$$
+folder=$(mktemp -d)
 consumer=
 clean_up() {
     [ -z "$consumer" ] || kill "$consumer" || true
+    rm -r "$folder"
     on_database postgres --command="DROP DATABASE $name WITH (FORCE)" --command="DROP ROLE $name"
 }
 on_database postgres --command="CREATE ROLE $name LOGIN" --command="CREATE DATABASE $name OWNER $name"
@@ -25,13 +30,16 @@ trap clean_up EXIT
 export DATABASE_URL="user=$name dbname=$name"
 code text | grep '^psql ' | bash -e >/dev/null
 code sql | on_database "$DATABASE_URL" --output=/dev/null
-on_database "$DATABASE_URL" --command="TRUNCATE ledger; ALTER TABLE ledger ADD attempt serial CHECK (attempt > 1)"
+on_database "$DATABASE_URL" --command="ALTER TABLE ledger ADD attempt serial CHECK (attempt > 1)"
 
-"$venv/bin/python" -c "$(code python)" &
+cp examples/python/psycopg_consumer.py "$folder"
+code python >"$folder/worker.py"
+"$venv/bin/python" "$folder/worker.py" &
 consumer=$!
 for _ in {1..240}; do
     effects=$(on_database "$name" --tuples-only --no-align --command="
-        SELECT string_agg(message_id, ' ' ORDER BY attempt) FROM ledger HAVING NOT EXISTS (SELECT FROM inbox.inbox_messages)")
+        SELECT string_agg(message_id, ' ' ORDER BY attempt) FROM ledger
+        HAVING NOT EXISTS (SELECT FROM inbox.inbox_messages WHERE name = 'billing')")
     [ -z "$effects" ] || break
     sleep 0.5
 done
