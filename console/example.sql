@@ -50,6 +50,10 @@ UPDATE sequenced_message SET
     state_changed_at = now() - interval '1 minute' * (10 + coalesce(sequence_instance_id, id) * 17 % 240),
     next_attempt_at = CASE WHEN state = 'FAILED' AND next_attempt_at <= clock_timestamp() THEN now() - interval '20 minutes' ELSE next_attempt_at END;
 
+-- An operator has paused the newsletter.
+SELECT inbox_put('newsletter', 'issue-' || number, payload_text => '{"list": "offers"}') FROM generate_series(1, 3) AS number;
+SELECT inbox_pause('newsletter');
+
 -- A webhook has just put the events of ten customers. Workers have leased four, and one had no id.
 SELECT inbox_declare_sequence('customer', ordering => 'arrival');
 SELECT inbox_put('customer', 'evt-' || number, 'customer-' || number % 10, '{"city": "Bern"}', type => 'moved')

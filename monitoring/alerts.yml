@@ -3,10 +3,10 @@
 groups:
   - name: sequential_inbox
     rules:
-      # Stuck messages.
+      # Stuck messages. A paused consumer is meant to have them, and gets 15 minutes after its pause to catch up.
 
       - alert: SequentialInboxReadyNotFetched
-        expr: sequential_inbox_oldest_ready_seconds > 120
+        expr: sequential_inbox_oldest_ready_seconds > 120 unless last_over_time(sequential_inbox_paused_seconds[15m])
         for: 2m
         labels:
           severity: critical
@@ -19,7 +19,7 @@ groups:
           runbook_url: docs/operating.md#ready-messages-are-not-fetched
 
       - alert: SequentialInboxRetryNotFetched
-        expr: sequential_inbox_oldest_overdue_seconds > 120
+        expr: sequential_inbox_oldest_overdue_seconds > 120 unless last_over_time(sequential_inbox_paused_seconds[15m])
         for: 2m
         labels:
           severity: critical
@@ -31,8 +31,32 @@ groups:
             transaction holds the message.
           runbook_url: docs/operating.md#ready-messages-are-not-fetched
 
+      - alert: SequentialInboxLeaseExpired
+        # The two alerts above leave out what a worker has fetched, because its handler may just be slow.
+        expr: sequential_inbox_oldest_expired_lease_seconds > 120 unless last_over_time(sequential_inbox_paused_seconds[15m])
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A polled message of {{ $labels.consumer }}{{ $labels.sequence }} is not finished
+          description: >-
+            Its lease expired {{ $value | humanizeDuration }} ago. Either its handler still runs, or its
+            worker has crashed and no other one polls.
+          runbook_url: docs/operating.md#ready-messages-are-not-fetched
+
+      - alert: SequentialInboxPauseForgotten
+        expr: sequential_inbox_paused_seconds > 4 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.consumer }}{{ $labels.sequence }} is still paused'
+          description: >-
+            It has been paused for {{ $value | humanizeDuration }}, and stores every new message. Call
+            inbox_resume() if the outage is over.
+          runbook_url: docs/outage.md#resume
+
       - alert: SequentialInboxWaitingTooLong
-        expr: sequential_inbox_oldest_waiting_seconds > 3600
+        expr: sequential_inbox_oldest_waiting_seconds > 3600 unless last_over_time(sequential_inbox_paused_seconds[15m])
         for: 5m
         labels:
           severity: warning
@@ -56,7 +80,7 @@ groups:
           runbook_url: docs/failures.md#dead-letters
 
       - alert: SequentialInboxInstancesExpiring
-        expr: sequential_inbox_instances_expiring > 0
+        expr: sequential_inbox_instances_expiring > 0 unless last_over_time(sequential_inbox_paused_seconds[15m])
         for: 15m
         labels:
           severity: warning

@@ -6,6 +6,73 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
+  # A pause of 20 minutes silences only its own consumer, and only until 15 minutes after its end.
+  - interval: 1m
+    input_series:
+      - series: 'sequential_inbox_paused_seconds{sequence="order"}'
+        values: '0+60x20 stale'
+      - series: 'sequential_inbox_paused_seconds{consumer="billing",instance="other"}'
+        values: '0+60x20 stale'
+      - series: 'sequential_inbox_oldest_ready_seconds{consumer="billing"}'
+        values: '9000x60'
+      - series: 'sequential_inbox_oldest_ready_seconds{sequence="order"}'
+        values: '9000x60'
+      - series: 'sequential_inbox_oldest_overdue_seconds{sequence="order"}'
+        values: '9000x60'
+      - series: 'sequential_inbox_oldest_expired_lease_seconds{sequence="order"}'
+        values: '9000x60'
+      - series: 'sequential_inbox_oldest_waiting_seconds{sequence="order"}'
+        values: '9000x60'
+      - series: 'sequential_inbox_instances_expiring{sequence="order"}'
+        values: '9000x60'
+    promql_expr_test:
+      - expr: count by (consumer, sequence) (ALERTS{alertname!="SequentialInboxNotWatched"})
+        eval_time: 33m
+        exp_samples:
+          - labels: '{consumer="billing"}'
+            value: 1
+      - expr: count(ALERTS{sequence="order",alertstate="firing"})
+        eval_time: 55m
+        exp_samples:
+          - labels: '{}'
+            value: 5
+
+  - interval: 1m
+    input_series:
+      - series: 'sequential_inbox_paused_seconds{consumer="billing"}'
+        values: '14400+60x10'
+      - series: 'sequential_inbox_paused_seconds{sequence="order"}'
+        values: '14000+60x10'
+    alert_rule_test:
+      - alertname: SequentialInboxPauseForgotten
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels:
+              consumer: billing
+              severity: warning
+            exp_annotations:
+              description: "It has been paused for 4h 5m 0s, and stores every new message. Call inbox_resume() if the outage is over."
+              runbook_url: "docs/outage.md#resume"
+              summary: "billing is still paused"
+
+  - interval: 1m
+    input_series:
+      - series: 'sequential_inbox_oldest_expired_lease_seconds{sequence="order"}'
+        values: '0+60x10'
+      - series: 'sequential_inbox_oldest_expired_lease_seconds{sequence="order",instance="quiet"}'
+        values: '0 60 120 180 0 60 120 180 0'
+    alert_rule_test:
+      - alertname: SequentialInboxLeaseExpired
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels:
+              sequence: order
+              severity: warning
+            exp_annotations:
+              description: "Its lease expired 7m 0s ago. Either its handler still runs, or its worker has crashed and no other one polls."
+              runbook_url: "docs/operating.md#ready-messages-are-not-fetched"
+              summary: "A polled message of order is not finished"
+
   - interval: 1m
     input_series:
       - series: 'sequential_inbox_oldest_ready_seconds{sequence="order"}'

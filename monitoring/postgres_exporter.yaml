@@ -81,7 +81,7 @@ sequential_inbox_oldest:
         description: "How long the oldest waiting message has waited; 0 if there is none."
     - ready_seconds:
         usage: GAUGE
-        description: "How long the oldest ready message has not been fetched; 0 if there is none."
+        description: "How long the oldest ready message has waited for inbox_poll; 0 if none has."
 
 sequential_inbox_oldest_overdue:
   query: |
@@ -98,6 +98,38 @@ sequential_inbox_oldest_overdue:
     - seconds:
         usage: GAUGE
         description: "How long the oldest retry that is due has not been fetched; 0 if none is due."
+
+sequential_inbox_oldest_expired_lease:
+  query: |
+    SELECT labels->>'consumer' AS consumer, labels->>'sequence' AS sequence, value AS seconds
+    FROM inbox_metrics()
+    WHERE name = 'sequential_inbox_oldest_expired_lease_seconds'
+  metrics:
+    - consumer:
+        usage: LABEL
+        description: "The plain consumer."
+    - sequence:
+        usage: LABEL
+        description: "The declared sequence."
+    - seconds:
+        usage: GAUGE
+        description: "How long ago the oldest lease of a stored message expired; 0 if none has."
+
+sequential_inbox_paused:
+  query: |
+    SELECT labels->>'consumer' AS consumer, labels->>'sequence' AS sequence, value AS seconds
+    FROM inbox_metrics()
+    WHERE name = 'sequential_inbox_paused_seconds'
+  metrics:
+    - consumer:
+        usage: LABEL
+        description: "The plain consumer."
+    - sequence:
+        usage: LABEL
+        description: "The declared sequence."
+    - seconds:
+        usage: GAUGE
+        description: "How long a consumer has been paused; no sample unless it is."
 
 sequential_inbox_dead:
   query: |
@@ -258,7 +290,7 @@ sequential_inbox_claim_answers:
         description: "claimed, duplicate or in_flight."
     - total:
         usage: COUNTER
-        description: "Results of inbox_claim, inbox_try_claim and inbox_claim_batch."
+        description: "Results of inbox_take and inbox_put without a context, and of inbox_claim."
 
 sequential_inbox_waits:
   query: |
@@ -312,7 +344,7 @@ sequential_inbox_received:
         description: "What inbox_receive decided."
     - total:
         usage: COUNTER
-        description: "Decisions of inbox_receive."
+        description: "Decisions of inbox_take and inbox_put with a context, and of inbox_receive."
 
 sequential_inbox_released:
   query: |
@@ -330,7 +362,7 @@ sequential_inbox_released:
         description: "The message type."
     - total:
         usage: COUNTER
-        description: "Messages that inbox_next returned."
+        description: "Stored messages that inbox_take or inbox_next passed to a handler."
 
 sequential_inbox_retried:
   query: |
@@ -348,7 +380,7 @@ sequential_inbox_retried:
         description: "The message type."
     - total:
         usage: COUNTER
-        description: "Messages that inbox_next returned after a failure."
+        description: "Stored messages that were passed to a handler after a failure."
 
 sequential_inbox_failures:
   query: |
@@ -366,4 +398,4 @@ sequential_inbox_failures:
         description: "The message type."
     - total:
         usage: COUNTER
-        description: "Recorded failures."
+        description: "Failures that inbox_record_failure or inbox_fail recorded."

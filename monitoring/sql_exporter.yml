@@ -25,7 +25,8 @@ queries:
           sequential_inbox_housekeeping_failures float, sequential_inbox_claim_answers_total float,
           sequential_inbox_waits_total float, sequential_inbox_wait_seconds_total float,
           sequential_inbox_received_total float, sequential_inbox_released_total float,
-          sequential_inbox_retried_total float, sequential_inbox_failures_total float
+          sequential_inbox_retried_total float, sequential_inbox_failures_total float,
+          sequential_inbox_oldest_expired_lease_seconds float, sequential_inbox_paused_seconds float
         )
 
 metrics:
@@ -58,7 +59,7 @@ metrics:
 
   - metric_name: sequential_inbox_oldest_ready_seconds
     type: gauge
-    help: "How long the oldest ready message has not been fetched; 0 if there is none."
+    help: "How long the oldest ready message has waited for inbox_poll; 0 if none has."
     key_labels: [consumer, sequence]
     values: [sequential_inbox_oldest_ready_seconds]
     query_ref: samples
@@ -82,6 +83,20 @@ metrics:
     help: "How long the oldest retry that is due has not been fetched; 0 if none is due."
     key_labels: [consumer, sequence]
     values: [sequential_inbox_oldest_overdue_seconds]
+    query_ref: samples
+
+  - metric_name: sequential_inbox_oldest_expired_lease_seconds
+    type: gauge
+    help: "How long ago the oldest lease of a stored message expired; 0 if none has."
+    key_labels: [consumer, sequence]
+    values: [sequential_inbox_oldest_expired_lease_seconds]
+    query_ref: samples
+
+  - metric_name: sequential_inbox_paused_seconds
+    type: gauge
+    help: "How long a consumer has been paused; no sample unless it is."
+    key_labels: [consumer, sequence]
+    values: [sequential_inbox_paused_seconds]
     query_ref: samples
 
   - metric_name: sequential_inbox_instances_open
@@ -151,7 +166,7 @@ metrics:
 
   - metric_name: sequential_inbox_claim_answers_total
     type: counter
-    help: "Results of inbox_claim, inbox_try_claim and inbox_claim_batch."
+    help: "Results of inbox_take and inbox_put without a context, and of inbox_claim."
     key_labels: [consumer, message_type, answer]
     values: [sequential_inbox_claim_answers_total]
     query_ref: samples
@@ -172,28 +187,28 @@ metrics:
 
   - metric_name: sequential_inbox_received_total
     type: counter
-    help: "Decisions of inbox_receive."
+    help: "Decisions of inbox_take and inbox_put with a context, and of inbox_receive."
     key_labels: [message_type, decision]
     values: [sequential_inbox_received_total]
     query_ref: samples
 
   - metric_name: sequential_inbox_released_total
     type: counter
-    help: "Messages that inbox_next returned."
+    help: "Stored messages that inbox_take or inbox_next passed to a handler."
     key_labels: [consumer, message_type]
     values: [sequential_inbox_released_total]
     query_ref: samples
 
   - metric_name: sequential_inbox_retried_total
     type: counter
-    help: "Messages that inbox_next returned after a failure."
+    help: "Stored messages that were passed to a handler after a failure."
     key_labels: [consumer, message_type]
     values: [sequential_inbox_retried_total]
     query_ref: samples
 
   - metric_name: sequential_inbox_failures_total
     type: counter
-    help: "Recorded failures."
+    help: "Failures that inbox_record_failure or inbox_fail recorded."
     key_labels: [consumer, message_type]
     values: [sequential_inbox_failures_total]
     query_ref: samples

@@ -87,7 +87,7 @@ other_checks() {
     fi
     run "SQL in the documentation" scripts/check/docs-sql.sh
     run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
-    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating}.md
+    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,outage,recipes}.md
     run "programs in the README" scripts/check/docs-programs.sh
     run "reference and metrics" scripts/check/docs-reference.sh
     run "alerts and exporters" scripts/check/monitoring.sh

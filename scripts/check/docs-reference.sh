@@ -63,6 +63,7 @@ DO $$ BEGIN
     PERFORM inbox_declare_sequence('order', '30 days', '[{"type": "placed"}]');
     PERFORM inbox_claim('billing', 'a'), inbox_receive('placed', 'a', 'one');
     PERFORM inbox_fail('billing', 'b', retry_after => '1 hour', payload => ''), inbox_fail('billing', 'c');
+    PERFORM inbox_pause('billing');
     PERFORM inbox_housekeeping();
     UPDATE inbox_worker_status SET last_error_at = now();
 END $$;

@@ -2,22 +2,28 @@
 -- extension/metrics.sql, with a twin in standalone/metrics.sql.
 -- Access: monitor.
 
--- Reads all stored messages once. A leased message counts as ready or waiting, but not towards the ages: a worker has
--- fetched it.
+-- Reads all stored messages once. What a worker has polled counts as ready or waiting, but not towards their ages, and
+-- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
-        WITH stored (kind, name, type, status, messages, since) AS MATERIALIZED (
+        WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
             SELECT m.kind, m.name, m.message_type, m.status, count(*),
-                min(greatest(m.next_attempt_at, m.state_changed_at)) FILTER (WHERE m.leased_until IS NULL)
+                min(greatest(m.next_attempt_at, m.state_changed_at)) FILTER (
+                    WHERE coalesce(m.leased_until, m.lease_expired_at) IS NULL AND (
+                        m.status NOT IN ('ready', 'overdue') OR NOT EXISTS (
+                            SELECT FROM @extschema@.sequenced_message l
+                            WHERE l.sequence_instance_id = m.sequence_instance_id AND l.leased_until IS NOT NULL
+                              AND (l.state = 'READY') IS TRUE))),
+                min(m.lease_expired_at)
             FROM @extschema@.inbox_messages m
             GROUP BY 1, 2, 3, 4
             UNION ALL
             -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
             -- name.
-            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL
+            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL
             FROM @extschema@.sequence_type s
             LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
             CROSS JOIN (VALUES ('waiting'), ('ready')) AS v (status)
@@ -40,11 +46,20 @@ BEGIN
         FROM named n
         GROUP BY 1, 2
         UNION ALL
-        SELECT n.age_metric, jsonb_build_object(n.kind, n.name),
-            greatest(date_part('epoch', statement_timestamp() - min(n.since)), 0)
+        SELECT v.metric, jsonb_build_object(n.kind, n.name),
+            greatest(date_part('epoch', statement_timestamp() - min(v.since)), 0)
         FROM named n
+        CROSS JOIN LATERAL (VALUES
+            (n.age_metric, n.since),
+            ('sequential_inbox_oldest_expired_lease_seconds', n.expired_at)) AS v (metric, since)
         WHERE n.age_metric IS NOT NULL
-        GROUP BY 1, 2;
+        GROUP BY 1, 2
+        UNION
+        -- The labels are those of the ages, so that an alert can match them. A sequence can have plain messages, too.
+        SELECT 'sequential_inbox_paused_seconds', jsonb_build_object(coalesce(s.kind, 'consumer'), p.consumer),
+            greatest(date_part('epoch', statement_timestamp() - p.paused_at), 0)
+        FROM @extschema@.inbox_paused_consumer p
+        LEFT JOIN stored s ON s.name = p.consumer;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
@@ -76,9 +91,8 @@ BEGIN
         FROM (
             -- A crash resets the number of live rows. The estimate from the size survives it.
             SELECT c.relname::text,
-                greatest(pg_stat_get_live_tuples(c.oid),
-                    round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting(
-                        'block_size')::integer)),
+                greatest(pg_stat_get_live_tuples(c.oid), round(c.reltuples / nullif(c.relpages, 0)
+                    * pg_relation_size(c.oid) / current_setting('block_size')::integer)),
                 pg_total_relation_size(c.oid)
             FROM pg_class c
             WHERE c.oid = ANY (
@@ -131,7 +145,7 @@ BEGIN ATOMIC
         (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds',
             'How long the oldest waiting message has waited; 0 if there is none.'),
         (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds',
-            'How long the oldest ready message has not been fetched; 0 if there is none.'),
+            'How long the oldest ready message has waited for inbox_poll; 0 if none has.'),
         (6, 'message', 'sequential_inbox_dead_letters', 'gauge', '', 'Failed messages that nothing will retry.'),
         (7, 'message', 'sequential_inbox_scheduled_retries', 'gauge', '', 'Failed messages that will be retried.'),
         (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds',
@@ -154,16 +168,23 @@ BEGIN ATOMIC
         (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '',
             'Failures of the background worker in a row.'),
         (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '',
-            'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
+            'Results of inbox_take and inbox_put without a context, and of inbox_claim.'),
         (20, 'library', 'sequential_inbox_waits_total', 'counter', '',
             'Messages that had to wait for another transaction.'),
         (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds',
             'How long messages waited for another transaction.'),
-        (22, 'library', 'sequential_inbox_received_total', 'counter', '', 'Decisions of inbox_receive.'),
-        (23, 'library', 'sequential_inbox_released_total', 'counter', '', 'Messages that inbox_next returned.'),
+        (22, 'library', 'sequential_inbox_received_total', 'counter', '',
+            'Decisions of inbox_take and inbox_put with a context, and of inbox_receive.'),
+        (23, 'library', 'sequential_inbox_released_total', 'counter', '',
+            'Stored messages that inbox_take or inbox_next passed to a handler.'),
         (24, 'library', 'sequential_inbox_retried_total', 'counter', '',
-            'Messages that inbox_next returned after a failure.'),
-        (25, 'library', 'sequential_inbox_failures_total', 'counter', '', 'Recorded failures.')
+            'Stored messages that were passed to a handler after a failure.'),
+        (25, 'library', 'sequential_inbox_failures_total', 'counter', '',
+            'Failures that inbox_record_failure or inbox_fail recorded.'),
+        (26, 'message', 'sequential_inbox_oldest_expired_lease_seconds', 'gauge', 'seconds',
+            'How long ago the oldest lease of a stored message expired; 0 if none has.'),
+        (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
+            'How long a consumer has been paused; no sample unless it is.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'

@@ -55,7 +55,9 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
             WHERE e.instance = i.id AND e.position >= m.position ORDER BY e.position LIMIT 1)
     END AS leased_until,
     m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
-    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts
+    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts,
+    CASE WHEN m.leased_until <= now() AND m.state <> 'WAITING' THEN m.leased_until END AS lease_expired_at,
+    coalesce(i.name, m.message_type) IN (SELECT p.consumer FROM @extschema@.inbox_paused_consumer p) AS paused
 FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED';
@@ -72,16 +74,18 @@ COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED'
 COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
 COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS
-    'from when on inbox_next() may hand it out; NULL: never';
+    'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter';
 COMMENT ON COLUMN @extschema@.inbox_messages.status IS
-    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead '
-    'letter)';
+    'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)';
 COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
     'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
 COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
 COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS
     'when its lease from inbox_poll() expires; NULL: it is not leased';
+COMMENT ON COLUMN @extschema@.inbox_messages.lease_expired_at IS
+    'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since';
+COMMENT ON COLUMN @extschema@.inbox_messages.paused IS 'inbox_pause() has paused its consumer';
 COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS
     'it was stored because inbox_take() refused it; last_error says why';
 COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS
@@ -93,28 +97,38 @@ COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     nullif(i.retain_until, 'infinity') AS retain_until,
-    m.waiting, m.ready, m.failed, greatest(c.processed, s.passed) AS processed, i.next_position,
+    m.waiting, m.ready, m.failed, greatest(c.processed - m.skipped, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
         THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
-    w.waits_for, @extschema@._inbox_decode_ranges(i.processed_ahead) AS processed_ahead
+    w.waits_for, p.ahead AS processed_ahead, p.skipped AS skipped_positions,
+    i.name IN (SELECT u.consumer FROM @extschema@.inbox_paused_consumer u) AS paused
 FROM @extschema@.sequence_instance i
 CROSS JOIN LATERAL (
     SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
         count(*) FILTER (WHERE m.state = 'READY') AS ready,
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
-        array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types
+        array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types,
+        count(*) FILTER (WHERE m.state = 'SKIPPED' AND i.next_position IS NOT NULL) AS skipped,
+        range_agg(int8range(m.position, m.position + 1))
+            FILTER (WHERE m.position < i.next_position AND m.state <> 'INCOMING' AND NOT m.rejected) AS left_behind
     FROM @extschema@.sequenced_message m
     WHERE m.sequence_instance_id = i.id) AS m
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
     FROM @extschema@._inbox_instance_claim c
     WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
+-- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
+CROSS JOIN LATERAL (
+    SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
+        @extschema@._inbox_decode_ranges(i.processed_ahead) AS ahead) AS p
 -- The claims of a stream do not say which instance they belong to.
 LEFT JOIN LATERAL (
-    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s
+    SELECT sum(upper(r) - lower(r))::bigint AS processed
+    FROM @extschema@.sequence_type s,
+        unnest(multirange(int8range(1, coalesce(i.next_position, 1))) - p.skipped + p.ahead) AS r
     WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
 CROSS JOIN LATERAL (
     SELECT CASE
@@ -132,9 +146,13 @@ COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, 
 COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS
     'position ordering: later positions that were forced and processed';
 COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
-COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
+COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_poll() can return';
 COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS 'processed and skipped messages';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS
+    'processed messages. A skipped one counts only with release conditions, and a skipped position never';
+COMMENT ON COLUMN @extschema@.inbox_sequences.skipped_positions IS
+    'position ordering: positions before next_position that were not processed';
+COMMENT ON COLUMN @extschema@.inbox_sequences.paused IS 'inbox_pause() has paused its sequence';
 COMMENT ON COLUMN @extschema@.inbox_sequences.next_position IS 'position ordering: the position that is processed next';
 COMMENT ON COLUMN @extschema@.inbox_sequences.blocked_on IS
     'the message types, the position or the message that the waiting messages wait for';
@@ -173,5 +191,4 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
-    'a packed claim was made between
-claimed_at and attributes ->> claimed_before';
+    'a packed claim was made between claimed_at and attributes ->> claimed_before';

@@ -65,13 +65,24 @@ COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
     'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with '
     'inbox_claim()';
 
--- A loose index scan: one lookup for each name.
+-- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
 WITH RECURSIVE consumer (name) AS (
     SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
     UNION ALL
     SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c
     WHERE c.name IS NOT NULL)
-SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
-COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
+SELECT c.name, p.paused_at
+FROM (
+    SELECT c.name FROM consumer c WHERE c.name IS NOT NULL
+    UNION
+    SELECT m.message_type FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id IS NULL AND m.state <> 'SKIPPED'
+    UNION (
+        SELECT p.consumer FROM @extschema@.inbox_paused_consumer p
+        EXCEPT SELECT s.name FROM @extschema@.sequence_type s)) AS c
+LEFT JOIN @extschema@.inbox_paused_consumer p ON p.consumer = c.name;
+COMMENT ON VIEW @extschema@.inbox_consumers IS
+    'Plain consumers that have stored messages or claims that are not packed, or are paused';
+COMMENT ON COLUMN @extschema@.inbox_consumers.paused_at IS 'when inbox_pause() paused it; NULL: it is not paused';
 COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';

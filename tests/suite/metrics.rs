@@ -77,10 +77,129 @@ fn a_leased_message_does_not_count_as_unfetched() {
              UPDATE sequenced_message SET state_changed_at = state_changed_at - interval '2 days',
                  next_attempt_at = next_attempt_at - interval '2 days'",
         );
-        let days = || samples(&database, &role, "round(value / 86400)", "name ~ 'oldest'");
+        let days = || {
+            samples(
+                &database,
+                &role,
+                "round(value / 86400)",
+                "name ~ 'oldest_ready'",
+            )
+        };
         assert_eq!(days(), ["oldest_ready_seconds consumer=mail 2"]);
         database.execute("SELECT inbox_poll('mail', lease => '1 hour')");
         assert_eq!(days(), ["oldest_ready_seconds consumer=mail 0"]);
+    }
+}
+
+/// These are the inputs of the critical alerts, and of `SequentialInboxLeaseExpired`.
+#[test]
+fn a_handler_beyond_its_lease_does_not_count_as_unfetched() {
+    for (database, role) in editions() {
+        database.execute(
+            r#"SELECT inbox_declare_sequence('order', messages => '[{"type": "a"}, {"type": "b"}]');
+               SELECT inbox_put('mail', '1', payload_text => ''),
+                   inbox_put('order', '1', 'o', payload_text => '', type => 'a'),
+                   inbox_put('order', '2', 'o', payload_text => '', type => 'b');
+               SELECT inbox_poll('mail'), inbox_poll('order', max_per_context => 1);
+               UPDATE sequenced_message SET state_changed_at = state_changed_at - interval '3 days',
+                   leased_until = leased_until - interval '2 days'"#,
+        );
+        let mut handler = database.observer();
+        handler
+            .batch_execute(
+                "BEGIN; SELECT inbox_take('mail', '1', payload_text => ''),
+                     inbox_take('order', '1', 'o', payload_text => '', type => 'a')",
+            )
+            .unwrap();
+        let condition = "name ~ 'oldest' AND value > 0";
+        let days = || samples(&database, &role, "round(value / 86400)", condition);
+        assert_eq!(
+            days(),
+            [
+                "oldest_expired_lease_seconds consumer=mail 2",
+                "oldest_expired_lease_seconds sequence=order 2"
+            ]
+        );
+        // Nobody has polled the second message of the order.
+        handler
+            .batch_execute("SELECT inbox_done(); COMMIT")
+            .unwrap();
+        assert_eq!(days(), ["oldest_ready_seconds sequence=order 3"]);
+    }
+}
+
+#[test]
+fn a_pause_is_shown_with_the_labels_of_the_ages() {
+    for (database, role) in editions() {
+        database.execute(
+            "SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
+                 inbox_declare_sequence('idle', ordering => 'arrival');
+             SELECT inbox_put('customer', '1', 'c', payload_text => ''), inbox_put('customer', '2', payload_text => ''),
+                 inbox_record_failure('dead', '3', payload_text => '', max_attempts => 1);
+             SELECT inbox_pause(name) FROM unnest('{customer,idle,new}'::text[]) AS name;
+             UPDATE inbox_paused_consumer SET paused_at = paused_at - interval '2 days'",
+        );
+        let paused = || samples(&database, &role, "round(value / 86400)", "name ~ 'paused'");
+        assert_eq!(
+            paused(),
+            [
+                "paused_seconds consumer=customer 2",
+                "paused_seconds consumer=new 2",
+                "paused_seconds sequence=customer 2",
+                "paused_seconds sequence=idle 2"
+            ]
+        );
+        let views = || -> Vec<String> {
+            database.value(
+                "SELECT ARRAY(SELECT concat_ws(' ', name, paused_at IS NOT NULL) FROM inbox_consumers ORDER BY name)
+                     || ARRAY(SELECT concat_ws(' ', idempotence_id, paused) FROM inbox_messages ORDER BY id)
+                     || ARRAY(SELECT concat_ws(' ', context_id, paused) FROM inbox_sequences)",
+            )
+        };
+        let expected = ["customer t", "dead f", "new t", "1 t", "2 t", "3 f", "c t"];
+        assert_eq!(views(), expected);
+        database.execute(
+            "SELECT inbox_resume(name) FROM unnest('{customer,idle,new}'::text[]) AS name",
+        );
+        assert_eq!(paused(), [""; 0]);
+        assert_eq!(
+            views(),
+            ["customer f", "dead f", "1 f", "2 f", "3 f", "c f"]
+        );
+    }
+}
+
+#[test]
+fn a_skipped_position_does_not_count_as_processed() {
+    for (database, _) in editions() {
+        // 2 is a gap, 4 is skipped, 5 is a dead letter that holds nothing back, 7 is missing, and 8 is forced.
+        database.execute(
+            r#"SELECT inbox_declare_sequence(name, messages => messages::jsonb, ordering => 'position', on_failure => 'skip')
+               FROM (VALUES ('stream', '[]'), ('ends', '[{"type": "e"}, {"type": "end", "final": true}]')) AS s (name, messages);
+               SELECT inbox_put(name, n::text, 'c', type => 'e', "position" => n, payload_text => '')
+               FROM sequence_type, unnest('{1,3,4,5,6,8}'::bigint[]) AS n;
+               SELECT inbox_next(id) FROM sequence_instance;
+               SELECT inbox_skip_gap(id) FROM sequence_instance;
+               SELECT inbox_next(id) FROM sequence_instance;
+               SELECT inbox_skip(id) FROM inbox_messages WHERE position = 4;
+               SELECT inbox_fail_message(id) FROM inbox_messages WHERE position = 5;
+               SELECT inbox_next(id) FROM sequence_instance;
+               SELECT inbox_force(id) FROM inbox_messages WHERE position = 8;
+               SELECT inbox_next(id) FROM sequence_instance"#,
+        );
+        let progress = || -> Vec<String> {
+            database.value(
+                "SELECT array_agg(concat_ws(' ', sequence_name, processed, skipped_positions) ORDER BY sequence_name)
+                 FROM inbox_sequences",
+            )
+        };
+        assert_eq!(
+            progress(),
+            ["ends 4 {[2,3),[4,6)}", "stream 4 {[2,3),[4,6)}"]
+        );
+        // Older versions have left only the records. A stream of theirs has no trace of its gaps.
+        database.execute("UPDATE sequence_instance SET skipped_positions = '{}'");
+        assert_eq!(progress(), ["ends 4 {[4,6)}", "stream 5 {[4,6)}"]);
     }
 }
 
