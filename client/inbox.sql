@@ -3334,15 +3334,26 @@ COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
     'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with '
     'inbox_claim()';
 
--- A loose index scan: one lookup for each name.
+-- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
 WITH RECURSIVE consumer (name) AS (
     SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
     UNION ALL
     SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c
     WHERE c.name IS NOT NULL)
-SELECT c.name FROM consumer c WHERE c.name IS NOT NULL;
-COMMENT ON VIEW @extschema@.inbox_consumers IS 'Plain consumers with claims that are not packed';
+SELECT c.name, p.paused_at
+FROM (
+    SELECT c.name FROM consumer c WHERE c.name IS NOT NULL
+    UNION
+    SELECT m.message_type FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id IS NULL AND m.state <> 'SKIPPED'
+    UNION (
+        SELECT p.consumer FROM @extschema@.inbox_paused_consumer p
+        EXCEPT SELECT s.name FROM @extschema@.sequence_type s)) AS c
+LEFT JOIN @extschema@.inbox_paused_consumer p ON p.consumer = c.name;
+COMMENT ON VIEW @extschema@.inbox_consumers IS
+    'Plain consumers that have stored messages or claims that are not packed, or are paused';
+COMMENT ON COLUMN @extschema@.inbox_consumers.paused_at IS 'when inbox_pause() paused it; NULL: it is not paused';
 COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
 -- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
 
@@ -9074,7 +9085,9 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
             WHERE e.instance = i.id AND e.position >= m.position ORDER BY e.position LIMIT 1)
     END AS leased_until,
     m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
-    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts
+    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts,
+    CASE WHEN m.leased_until <= now() AND m.state <> 'WAITING' THEN m.leased_until END AS lease_expired_at,
+    coalesce(i.name, m.message_type) IN (SELECT p.consumer FROM @extschema@.inbox_paused_consumer p) AS paused
 FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED';
@@ -9091,16 +9104,18 @@ COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED'
 COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
 COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
 COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS
-    'from when on inbox_next() may hand it out; NULL: never';
+    'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter';
 COMMENT ON COLUMN @extschema@.inbox_messages.status IS
-    'waiting (for a predecessor), ready, retry (later), overdue (a retry that nobody has fetched) or dead (a dead '
-    'letter)';
+    'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)';
 COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
     'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
 COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
 COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
 COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS
     'when its lease from inbox_poll() expires; NULL: it is not leased';
+COMMENT ON COLUMN @extschema@.inbox_messages.lease_expired_at IS
+    'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since';
+COMMENT ON COLUMN @extschema@.inbox_messages.paused IS 'inbox_pause() has paused its consumer';
 COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS
     'it was stored because inbox_take() refused it; last_error says why';
 COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS
@@ -9112,28 +9127,38 @@ COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     nullif(i.retain_until, 'infinity') AS retain_until,
-    m.waiting, m.ready, m.failed, greatest(c.processed, s.passed) AS processed, i.next_position,
+    m.waiting, m.ready, m.failed, greatest(c.processed - m.skipped, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
         THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
-    w.waits_for, @extschema@._inbox_decode_ranges(i.processed_ahead) AS processed_ahead
+    w.waits_for, p.ahead AS processed_ahead, p.skipped AS skipped_positions,
+    i.name IN (SELECT u.consumer FROM @extschema@.inbox_paused_consumer u) AS paused
 FROM @extschema@.sequence_instance i
 CROSS JOIN LATERAL (
     SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
         count(*) FILTER (WHERE m.state = 'READY') AS ready,
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
-        array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types
+        array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types,
+        count(*) FILTER (WHERE m.state = 'SKIPPED' AND i.next_position IS NOT NULL) AS skipped,
+        range_agg(int8range(m.position, m.position + 1))
+            FILTER (WHERE m.position < i.next_position AND m.state <> 'INCOMING' AND NOT m.rejected) AS left_behind
     FROM @extschema@.sequenced_message m
     WHERE m.sequence_instance_id = i.id) AS m
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
     FROM @extschema@._inbox_instance_claim c
     WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
+-- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
+CROSS JOIN LATERAL (
+    SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
+        @extschema@._inbox_decode_ranges(i.processed_ahead) AS ahead) AS p
 -- The claims of a stream do not say which instance they belong to.
 LEFT JOIN LATERAL (
-    SELECT i.next_position - 1 AS passed FROM @extschema@.sequence_type s
+    SELECT sum(upper(r) - lower(r))::bigint AS processed
+    FROM @extschema@.sequence_type s,
+        unnest(multirange(int8range(1, coalesce(i.next_position, 1))) - p.skipped + p.ahead) AS r
     WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
 CROSS JOIN LATERAL (
     SELECT CASE
@@ -9151,9 +9176,13 @@ COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, 
 COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS
     'position ordering: later positions that were forced and processed';
 COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
-COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_next() can hand out';
+COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_poll() can return';
 COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS 'processed and skipped messages';
+COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS
+    'processed messages. A skipped one counts only with release conditions, and a skipped position never';
+COMMENT ON COLUMN @extschema@.inbox_sequences.skipped_positions IS
+    'position ordering: positions before next_position that were not processed';
+COMMENT ON COLUMN @extschema@.inbox_sequences.paused IS 'inbox_pause() has paused its sequence';
 COMMENT ON COLUMN @extschema@.inbox_sequences.next_position IS 'position ordering: the position that is processed next';
 COMMENT ON COLUMN @extschema@.inbox_sequences.blocked_on IS
     'the message types, the position or the message that the waiting messages wait for';
@@ -9192,8 +9221,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
-    'a packed claim was made between
-claimed_at and attributes ->> claimed_before';
+    'a packed claim was made between claimed_at and attributes ->> claimed_before';
 -- Finds stored state that contradicts itself.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
@@ -9313,22 +9341,28 @@ END $$;
 -- extension/metrics.sql, with a twin in standalone/metrics.sql.
 -- Access: monitor.
 
--- Reads all stored messages once. A leased message counts as ready or waiting, but not towards the ages: a worker has
--- fetched it.
+-- Reads all stored messages once. What a worker has polled counts as ready or waiting, but not towards their ages, and
+-- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
-        WITH stored (kind, name, type, status, messages, since) AS MATERIALIZED (
+        WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
             SELECT m.kind, m.name, m.message_type, m.status, count(*),
-                min(greatest(m.next_attempt_at, m.state_changed_at)) FILTER (WHERE m.leased_until IS NULL)
+                min(greatest(m.next_attempt_at, m.state_changed_at)) FILTER (
+                    WHERE coalesce(m.leased_until, m.lease_expired_at) IS NULL AND (
+                        m.status NOT IN ('ready', 'overdue') OR NOT EXISTS (
+                            SELECT FROM @extschema@.sequenced_message l
+                            WHERE l.sequence_instance_id = m.sequence_instance_id AND l.leased_until IS NOT NULL
+                              AND (l.state = 'READY') IS TRUE))),
+                min(m.lease_expired_at)
             FROM @extschema@.inbox_messages m
             GROUP BY 1, 2, 3, 4
             UNION ALL
             -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
             -- name.
-            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL
+            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL
             FROM @extschema@.sequence_type s
             LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
             CROSS JOIN (VALUES ('waiting'), ('ready')) AS v (status)
@@ -9351,11 +9385,20 @@ BEGIN
         FROM named n
         GROUP BY 1, 2
         UNION ALL
-        SELECT n.age_metric, jsonb_build_object(n.kind, n.name),
-            greatest(date_part('epoch', statement_timestamp() - min(n.since)), 0)
+        SELECT v.metric, jsonb_build_object(n.kind, n.name),
+            greatest(date_part('epoch', statement_timestamp() - min(v.since)), 0)
         FROM named n
+        CROSS JOIN LATERAL (VALUES
+            (n.age_metric, n.since),
+            ('sequential_inbox_oldest_expired_lease_seconds', n.expired_at)) AS v (metric, since)
         WHERE n.age_metric IS NOT NULL
-        GROUP BY 1, 2;
+        GROUP BY 1, 2
+        UNION
+        -- The labels are those of the ages, so that an alert can match them. A sequence can have plain messages, too.
+        SELECT 'sequential_inbox_paused_seconds', jsonb_build_object(coalesce(s.kind, 'consumer'), p.consumer),
+            greatest(date_part('epoch', statement_timestamp() - p.paused_at), 0)
+        FROM @extschema@.inbox_paused_consumer p
+        LEFT JOIN stored s ON s.name = p.consumer;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
@@ -9387,9 +9430,8 @@ BEGIN
         FROM (
             -- A crash resets the number of live rows. The estimate from the size survives it.
             SELECT c.relname::text,
-                greatest(pg_stat_get_live_tuples(c.oid),
-                    round(c.reltuples / nullif(c.relpages, 0) * pg_relation_size(c.oid) / current_setting(
-                        'block_size')::integer)),
+                greatest(pg_stat_get_live_tuples(c.oid), round(c.reltuples / nullif(c.relpages, 0)
+                    * pg_relation_size(c.oid) / current_setting('block_size')::integer)),
                 pg_total_relation_size(c.oid)
             FROM pg_class c
             WHERE c.oid = ANY (
@@ -9442,7 +9484,7 @@ BEGIN ATOMIC
         (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds',
             'How long the oldest waiting message has waited; 0 if there is none.'),
         (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds',
-            'How long the oldest ready message has not been fetched; 0 if there is none.'),
+            'How long the oldest ready message has waited for inbox_poll; 0 if none has.'),
         (6, 'message', 'sequential_inbox_dead_letters', 'gauge', '', 'Failed messages that nothing will retry.'),
         (7, 'message', 'sequential_inbox_scheduled_retries', 'gauge', '', 'Failed messages that will be retried.'),
         (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds',
@@ -9465,16 +9507,23 @@ BEGIN ATOMIC
         (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '',
             'Failures of the background worker in a row.'),
         (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '',
-            'Results of inbox_claim, inbox_try_claim and inbox_claim_batch.'),
+            'Results of inbox_take and inbox_put without a context, and of inbox_claim.'),
         (20, 'library', 'sequential_inbox_waits_total', 'counter', '',
             'Messages that had to wait for another transaction.'),
         (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds',
             'How long messages waited for another transaction.'),
-        (22, 'library', 'sequential_inbox_received_total', 'counter', '', 'Decisions of inbox_receive.'),
-        (23, 'library', 'sequential_inbox_released_total', 'counter', '', 'Messages that inbox_next returned.'),
+        (22, 'library', 'sequential_inbox_received_total', 'counter', '',
+            'Decisions of inbox_take and inbox_put with a context, and of inbox_receive.'),
+        (23, 'library', 'sequential_inbox_released_total', 'counter', '',
+            'Stored messages that inbox_take or inbox_next passed to a handler.'),
         (24, 'library', 'sequential_inbox_retried_total', 'counter', '',
-            'Messages that inbox_next returned after a failure.'),
-        (25, 'library', 'sequential_inbox_failures_total', 'counter', '', 'Recorded failures.')
+            'Stored messages that were passed to a handler after a failure.'),
+        (25, 'library', 'sequential_inbox_failures_total', 'counter', '',
+            'Failures that inbox_record_failure or inbox_fail recorded.'),
+        (26, 'message', 'sequential_inbox_oldest_expired_lease_seconds', 'gauge', 'seconds',
+            'How long ago the oldest lease of a stored message expired; 0 if none has.'),
+        (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
+            'How long a consumer has been paused; no sample unless it is.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'

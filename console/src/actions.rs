@@ -10,7 +10,9 @@ use tokio_postgres::Row;
 use crate::{
     database::{Filter, Session},
     layout::{Instead, describe, name, plural},
-    queries::{CONTEXT, QUEUE, SUCCESSORS},
+    log::Entry,
+    pause,
+    queries::{CONTEXT, GAPS, QUEUE, SUCCESSORS},
 };
 
 /// A function for operators.
@@ -18,6 +20,8 @@ pub(crate) struct Action {
     /// The function's name without `inbox_`.
     pub(crate) name: &'static str,
     pub(crate) button: &'static str,
+    /// The same with a place for its targets.
+    sentence: &'static str,
     /// What the function has done, and to what.
     done: (&'static str, &'static str),
     /// What the operator must confirm. Empty if the change does no harm.
@@ -27,12 +31,20 @@ pub(crate) struct Action {
 }
 
 impl Action {
-    fn count(&self, number: usize) -> String {
+    pub(crate) fn count(&self, number: usize) -> String {
         plural(number as i64, self.done.1)
     }
 
+    pub(crate) fn applied_to(&self, targets: &str) -> String {
+        self.sentence.replace("{}", targets)
+    }
+
+    pub(crate) fn is_safe(&self) -> bool {
+        self.warning.is_empty()
+    }
+
     /// Returns whether the function takes a sequence instance, and not a message.
-    fn is_for_instance(&self) -> bool {
+    pub(crate) fn is_for_instance(&self) -> bool {
         self.statuses.is_empty()
     }
 }
@@ -40,6 +52,7 @@ impl Action {
 pub(crate) const RETRY: Action = Action {
     name: "retry",
     button: "Retry",
+    sentence: "Retry {}",
     done: ("Retried", "message"),
     warning: "",
     statuses: &["dead", "overdue", "retry"],
@@ -47,7 +60,8 @@ pub(crate) const RETRY: Action = Action {
 
 pub(crate) const FORCE: Action = Action {
     name: "force",
-    button: "Process now",
+    button: "Process out of order",
+    sentence: "Process {} out of order",
     done: ("Forced", "message"),
     warning: "Consumers process it now, even if its predecessors are missing.",
     statuses: &["dead", "overdue", "retry", "waiting"],
@@ -55,7 +69,8 @@ pub(crate) const FORCE: Action = Action {
 
 pub(crate) const SKIP: Action = Action {
     name: "skip",
-    button: "Skip",
+    button: "Skip and delete",
+    sentence: "Skip and delete {}",
     done: ("Skipped", "message"),
     warning: "A skipped message is never processed. Its payload is deleted, and its successors stop waiting.",
     statuses: &["dead", "overdue", "retry", "ready", "leased", "waiting"],
@@ -63,7 +78,8 @@ pub(crate) const SKIP: Action = Action {
 
 pub(crate) const FORCE_ALL: Action = Action {
     name: "force_all",
-    button: "Process all now",
+    button: "Process all out of order",
+    sentence: "Process all messages of {} out of order",
     done: ("Forced", "context"),
     warning: "Consumers process all its messages now, even if predecessors are missing.",
     statuses: &[],
@@ -71,7 +87,8 @@ pub(crate) const FORCE_ALL: Action = Action {
 
 pub(crate) const SKIP_GAP: Action = Action {
     name: "skip_gap",
-    button: "Skip the gap",
+    button: "Skip for good",
+    sentence: "Skip {} for good",
     done: ("Skipped", "gap"),
     warning: "If the missing messages arrive later, they are rejected.",
     statuses: &[],
@@ -79,7 +96,8 @@ pub(crate) const SKIP_GAP: Action = Action {
 
 pub(crate) const CLOSE: Action = Action {
     name: "close",
-    button: "Close",
+    button: "Close for good",
+    sentence: "Close {} for good",
     done: ("Closed", "context"),
     warning: "Its waiting messages become dead letters, and no other message can wait in it.",
     statuses: &[],
@@ -88,7 +106,7 @@ pub(crate) const CLOSE: Action = Action {
 const ACTIONS: [Action; 6] = [RETRY, FORCE, SKIP, FORCE_ALL, SKIP_GAP, CLOSE];
 
 /// How long a request may go on. What is left then has not been changed.
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(40);
 
 /// How many messages a question names.
 const NAMED: usize = 10;
@@ -98,9 +116,15 @@ fn field<'a>(form: &'a [(String, String)], name: &str) -> Option<&'a str> {
     Some(value)
 }
 
+/// Returns the id of each target.
+fn ids(targets: &[String]) -> Vec<i64> {
+    let ids = targets.iter().filter_map(|it| it.split('/').next());
+    ids.filter_map(|it| it.parse().ok()).collect()
+}
+
 /// Does what a form asks for, and returns what has happened. Its button has the name of an action.
-/// The button's value is a message or an instance, `selected`, or `all` for all messages of the
-/// filter. Nothing happens if a page is only opened.
+/// The button's value is a message or an instance, `selected`, or `all` for all messages or gaps
+/// of the filter. Nothing happens if a page is only opened.
 pub(crate) async fn act(
     session: &Session,
     method: Method,
@@ -110,6 +134,15 @@ pub(crate) async fn act(
     if method != Method::POST {
         return Ok(String::new());
     }
+    if !session.may_act {
+        let reason =
+            "This console is read-only. Use a role with operator access, without --read-only.";
+        return Err(Instead::error(StatusCode::FORBIDDEN, reason));
+    }
+    let mut switches = ["pause", "resume"].into_iter();
+    if let Some(switch) = switches.find(|it| field(form, it).is_some()) {
+        return Ok(pause::set(session, switch, filter).await);
+    }
     let chosen = ACTIONS
         .iter()
         .find_map(|action| Some((action, field(form, action.name)?)));
@@ -117,14 +150,13 @@ pub(crate) async fn act(
         let reason = "The form has no action.";
         return Err(Instead::error(StatusCode::BAD_REQUEST, reason));
     };
-    if !session.may_act {
-        let reason =
-            "This console is read-only. Use a role with operator access, without --read-only.";
-        return Err(Instead::error(StatusCode::FORBIDDEN, reason));
-    }
     // What has changed since the question was asked was not meant.
     let until = field(form, "until").unwrap_or(&session.time);
     let targets = match target {
+        "all" if action.name == SKIP_GAP.name => {
+            let gaps = session.query(GAPS, &[&filter.name]).await?;
+            gaps.iter().map(|row| row.get(0)).collect()
+        }
         "all" => session.targets(filter, action.statuses, until).await?,
         "selected" => {
             let selected = form.iter().filter(|(name, _)| name == "target");
@@ -139,27 +171,33 @@ pub(crate) async fn act(
     if targets.is_empty() {
         return Ok("No message is selected.".to_owned());
     }
-    if !action.warning.is_empty() && field(form, "confirmed").is_none() {
+    if !action.is_safe() && field(form, "confirmed").is_none() {
         let details = details(session, action, &targets).await?;
+        // A gap has no time, so the form names each one.
+        let is_for_all = target == "all" && !action.is_for_instance();
+        let sentence = action.applied_to(&action.count(targets.len()));
         let question = html! {
             form.question method="post" {
-                h1 { (action.button) ": " (action.count(targets.len())) "?" }
+                h1 { (sentence) "?" }
                 (details)
                 p { (action.warning) " This cannot be undone." }
-                @if target == "all" {
+                @if is_for_all {
                     input type="hidden" name="until" value=(until);
                 } @else {
                     @for target in &targets { input type="hidden" name="target" value=(target); }
                 }
                 input type="hidden" name="confirmed" value="yes";
-                @let value = if target == "all" { "all" } else { "selected" };
-                button.danger name=(action.name) value=(value) { (action.button) }
-                " " a href="" { "Cancel" }
+                @let value = if is_for_all { "all" } else { "selected" };
+                p.buttons {
+                    a.button href="" { "Cancel" }
+                    button.danger name=(action.name) value=(value) { (sentence) }
+                }
             }
         };
         return Err(Instead(StatusCode::OK, question));
     }
-    Ok(run(session, action, targets).await)
+    let entry = Entry::new(session, action.name, filter, &ids(&targets));
+    Ok(entry.end(run(session, action, targets).await))
 }
 
 /// Names the targets of an action, and what happens next.
@@ -168,24 +206,24 @@ async fn details(
     action: &Action,
     targets: &[String],
 ) -> Result<Markup, Instead> {
-    let ids = targets.iter().take(NAMED);
-    let ids = ids.filter_map(|target| target.split('/').next()?.parse().ok());
-    let ids: Vec<i64> = ids.collect();
+    let ids = ids(&targets[..targets.len().min(NAMED)]);
     let Some(&first) = ids.first() else {
         let reason = "The form has no valid target.";
         return Err(Instead::error(StatusCode::BAD_REQUEST, reason));
     };
     if action.is_for_instance() {
-        let contexts = session.query(CONTEXT, &[&first]).await?;
-        let queue = session.query(QUEUE, &[&first]).await?;
         return Ok(html! {
-            @for context in &contexts {
-                p { (name(context, "sequence_name")) " " strong { (name(context, "context_id")) } ": "
-                    (context.get::<_, i64>("waiting")) " waiting, "
-                    (context.get::<_, i64>("ready")) " ready, "
-                    (context.get::<_, i64>("failed")) " failed." }
-                @if action.name == SKIP_GAP.name { (gap(context, &queue)) }
+            @for id in &ids {
+                @for context in &session.query(CONTEXT, &[id]).await? {
+                    p { (name(context, "sequence_name")) " " strong { (name(context, "context_id")) } ": "
+                        (context.get::<_, i64>("waiting")) " waiting, "
+                        (context.get::<_, i64>("ready")) " ready, "
+                        (context.get::<_, i64>("failed")) " failed."
+                        @if action.name == SKIP_GAP.name { " " (gap(context, &session.query(QUEUE, &[id]).await?)) }
+                    }
+                }
             }
+            @if targets.len() > NAMED { p { "And " (targets.len() - NAMED) " more." } }
         });
     }
     let messages = session.stored(&ids).await?;
@@ -204,6 +242,7 @@ async fn details(
                     @if let Some(position) = row.get::<_, Option<i64>>("position") {
                         ", position " (position)
                     }
+                    @if row.get::<_, Option<&str>>("error").is_some() { small.short { (name(row, "error")) } }
                 }
             }
             @if targets.len() > NAMED { li { "and " (targets.len() - NAMED) " more" } }
@@ -221,21 +260,27 @@ async fn details(
     })
 }
 
+/// Names the missing positions of a context, if its next one is missing.
+pub(crate) fn missing_positions(context: &Row) -> Option<String> {
+    let [first, last] = ["next_position", "gap_end"].map(|it| context.get::<_, Option<i64>>(it));
+    Some(match (first?, last?) {
+        (first, last) if first == last => format!("position {first}"),
+        (first, last) => format!("positions {first} to {last}"),
+    })
+}
+
 /// Says which positions are skipped, and which message is processed next.
 fn gap(context: &Row, queue: &[Row]) -> Markup {
-    let next: Option<i64> = context.get("next_position");
-    let stored = queue
+    let next = queue
         .iter()
-        .find(|row| row.get::<_, Option<i64>>("position") >= next);
-    let Some((next, row)) = next.zip(stored) else {
-        return html! {};
-    };
-    let position: Option<i64> = row.get("position");
-    let last = position.unwrap_or(next) - 1;
+        .find_map(|row| Some((row.get::<_, Option<i64>>("position")?, row)));
     html! {
-        p {
-            "Position " (next) @if last > next { " to " (last) } " is skipped. Then position "
-            (last + 1) " is processed: " (name(row, "message_type")) " " (name(row, "idempotence_id")) "."
+        @if let Some(positions) = missing_positions(context) {
+            "This skips " (positions) "."
+            @if let Some((position, row)) = next {
+                " The next stored message is " (name(row, "message_type")) " " (name(row, "idempotence_id"))
+                ", at position " (position) "."
+            }
         }
     }
 }
@@ -257,7 +302,9 @@ impl Outcome {
         match self {
             Self::Done => format!("{done} {targets}."),
             Self::Refused if action.name == RETRY.name => {
-                format!("{not_done}. Fix the cause of the rejection, or use “Process now”.")
+                format!(
+                    "{not_done}. Fix the cause of the rejection, or use “Process out of order”."
+                )
             }
             Self::Refused => format!("{not_done} in the current state."),
             Self::Stale => format!("{targets} had already changed."),

@@ -12,6 +12,14 @@ async function refresh() {
   if (newest.innerHTML !== main.innerHTML) main.replaceWith(newest);
 }
 
+// After an action, the page gets its own URL: a refresh then shows the same page, and a reload does not repeat the action.
+history.replaceState(null, "", document.querySelector("[data-address]")?.dataset.address);
+
+// Thousands of messages take some seconds.
+addEventListener("submit", (event) => {
+  if (event.target.method === "post") document.querySelector(".notice").textContent = "Working…";
+});
+
 // The pause starts after each response, so that requests do not pile up on a large backlog.
 const schedule = () => setTimeout(() => refresh().finally(schedule), 5000);
 schedule();

@@ -1,9 +1,8 @@
 //! Connections, and what the pages ask of the database.
 
 use std::{
-    collections::{HashMap, VecDeque},
-    sync::{Mutex, PoisonError},
-    time::{Duration, SystemTime},
+    collections::HashMap,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, anyhow};
@@ -16,7 +15,8 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::{
     Options,
-    queries::{CLAIMED, FILTER, NAMES, OWNERS, PACKED, PAYLOADS, PROCESSED, RIGHTS, STORED},
+    queries::{CLAIMED, FILTER, NAMES, PACKED, PAYLOADS, PROCESSED, RIGHTS, STORED, WRITES},
+    rates::{Meter, Numbers, Rates},
 };
 
 /// How many connections the console needs at most. Further requests wait for a free one.
@@ -36,7 +36,8 @@ fn is_zero(number: &i64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Filter {
-    /// A status of `inbox_messages`, `leased`, or `invalid`, which selects a part of the dead letters.
+    /// A status of `inbox_messages`, `leased`, `invalid` for a part of the dead letters, or `retrying`
+    /// for failed messages that the inbox retries by itself.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) status: String,
     /// `sequence` or `consumer`.
@@ -69,18 +70,6 @@ pub(crate) fn pattern(search: &str) -> String {
 
 type Rows = Result<Vec<Row>, Error>;
 
-/// The name of a sequence or a plain consumer.
-type Owner = String;
-
-/// Processed messages per minute.
-pub(crate) type Rates = HashMap<Owner, f64>;
-
-/// The numbers of processed messages at some time.
-type Sample = (SystemTime, HashMap<Owner, f64>);
-
-/// The samples of the last minute, and the last one before.
-static SAMPLES: Mutex<VecDeque<Sample>> = Mutex::new(VecDeque::new());
-
 /// Why a request gets no session.
 pub(crate) enum Unavailable {
     /// No connection became free in time.
@@ -93,6 +82,8 @@ pub(crate) enum Unavailable {
 pub(crate) struct Database {
     pool: Pool,
     shows_payloads: bool,
+    writes: Meter,
+    processed: Meter,
 }
 
 impl Database {
@@ -123,6 +114,8 @@ impl Database {
         Ok(Self {
             pool: pool.build().context("cannot create the connection pool")?,
             shows_payloads: options.show_payloads,
+            writes: Meter::default(),
+            processed: Meter::default(),
         })
     }
 
@@ -146,6 +139,25 @@ impl Database {
             shows_payloads: self.shows_payloads && row.get(2),
             has_statistics: row.get(3),
             time: row.get(4),
+            date: row.get(6),
+        })
+    }
+
+    /// Samples the server's counters, and returns how fast they grow.
+    pub(crate) async fn rates(&self, session: &Session) -> Result<Rates, Error> {
+        let read = async |sql: &str| -> Result<Numbers, Error> {
+            let rows = session.query(sql, &[]).await?;
+            Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
+        };
+        let writes = read(WRITES).await?;
+        let processed = match session.has_statistics {
+            true => read(PROCESSED).await?,
+            false => Numbers::new(),
+        };
+        Ok(Rates {
+            has_owners: !processed.is_empty(),
+            owners: self.processed.rates(Instant::now(), processed),
+            writes: self.writes.rates(Instant::now(), writes),
         })
     }
 }
@@ -176,49 +188,15 @@ pub(crate) struct Session {
     pub(crate) may_act: bool,
     /// When the request came, in Unix time.
     pub(crate) time: String,
-    shows_payloads: bool,
+    /// The same in ISO 8601.
+    pub(crate) date: String,
     has_statistics: bool,
+    shows_payloads: bool,
 }
 
 impl Session {
     pub(crate) async fn query(&self, sql: &str, parameters: &[&(dyn ToSql + Sync)]) -> Rows {
         self.client.query(sql, parameters).await
-    }
-
-    /// Returns what is stored for each sequence and plain consumer.
-    pub(crate) async fn owners(&self) -> Rows {
-        self.query(OWNERS, &[]).await
-    }
-
-    /// Returns how many messages per minute were processed in the last minute or, at first, since
-    /// the server started. This needs the extension's library.
-    pub(crate) async fn rates(&self) -> Result<Rates, Error> {
-        if !self.has_statistics {
-            return Ok(HashMap::new());
-        }
-        let rows = self.query(PROCESSED, &[]).await?;
-        let numbers = rows.iter().map(|row| (row.get(0), row.get(1)));
-        let numbers: HashMap<Owner, f64> = numbers.collect();
-        let Some(start) = rows.iter().map(|row| row.get(2)).min() else {
-            return Ok(numbers);
-        };
-
-        let mut samples = SAMPLES.lock().unwrap_or_else(PoisonError::into_inner);
-        if samples.is_empty() {
-            samples.push_back((start, HashMap::new()));
-        }
-        samples.push_back((SystemTime::now(), numbers.clone()));
-        let age = |sample: &Sample| sample.0.elapsed().unwrap_or_default().as_secs_f64() / 60.0;
-        while samples.get(1).is_some_and(|sample| age(sample) > 1.0) {
-            samples.pop_front();
-        }
-        let first = &samples[0];
-        let rate = |(owner, number): (Owner, f64)| {
-            let before = first.1.get(&owner).unwrap_or(&0.0);
-            let rate = (number - before).max(0.0) / age(first);
-            (owner, rate)
-        };
-        Ok(numbers.into_iter().map(rate).collect())
     }
 
     /// Returns contexts, each with its `cause`: what it waits for, except for messages that wait

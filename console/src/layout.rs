@@ -116,11 +116,16 @@ pub(crate) fn page(
                         }
                     }
                 }
-                p.notice role="status" { (notice) }
+                p.notice role="status" { @if !notice.is_empty() { bdi { (notice) } } }
                 main { (content) }
             }
         }
     }
+}
+
+/// Tells the script which URL this page has, if a form was sent to another one.
+pub(crate) fn address(url: &str) -> Markup {
+    html! { div hidden data-address=(url) {} }
 }
 
 /// A text from outside. Its direction does not change that of the page.
@@ -130,7 +135,7 @@ pub(crate) fn name(row: &Row, column: &str) -> Markup {
 
 /// Lists what something waits for: message types, a position or, with arrival ordering, a message
 /// such as `message 17`.
-pub(crate) fn causes(causes: Vec<&str>) -> Markup {
+pub(crate) fn awaited(causes: Vec<&str>) -> Markup {
     let message = |cause: &str| cause.strip_prefix("message ")?.parse::<i64>().ok();
     html! {
         @for (index, cause) in causes.into_iter().enumerate() {

@@ -6,12 +6,17 @@
 #![forbid(unsafe_code)]
 
 mod actions;
+mod causes;
 mod database;
 mod layout;
+mod log;
 mod messages;
+mod overview;
 mod pages;
+mod pause;
 mod picture;
 mod queries;
+mod rates;
 mod table;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -77,7 +82,7 @@ const FORM: usize = 64 * 1024;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request may take. This is longer than any query and action.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -87,7 +92,7 @@ async fn main() -> anyhow::Result<()> {
     let mut listener = listener.with_context(|| format!("cannot listen on {}", options.listen))?;
     println!("http://{}", listener.local_addr()?);
     let router = Router::new()
-        .route("/", get(pages::overview))
+        .route("/", get(overview::overview).post(overview::overview))
         .route("/contexts", get(pages::search))
         .route("/contexts/{id}", get(pages::context).post(pages::context))
         .route("/messages", get(messages::list).post(messages::list))

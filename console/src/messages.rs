@@ -16,10 +16,12 @@ use crate::{
     actions::{FORCE, RETRY, SKIP, act},
     database::{Filter, Session},
     layout::{
-        Console, Fields, Instead, Page, cell, grouped, head, name, number, page, plural, time,
+        Console, Fields, Instead, Page, address, cell, grouped, head, name, number, page, plural,
+        time,
     },
-    queries::ERRORS,
-    table::{LISTS, link, message_table},
+    pause::banners,
+    queries::{ERRORS, GROUPED},
+    table::{LISTS, button_for_all, link, message_table},
 };
 
 /// How much of an error the page of a message shows.
@@ -48,7 +50,7 @@ fn text(text: &str) -> Markup {
 
 /// The messages of each type and error, with buttons for all of them.
 fn error_table(session: &Session, filter: &Filter, groups: &[Row]) -> Markup {
-    let address = |row: &Row| {
+    let group = |row: &Row| {
         let [message_type, error] = ["message_type", "error"].map(|it| row.get(it));
         link(&Filter {
             message_type,
@@ -57,18 +59,19 @@ fn error_table(session: &Session, filter: &Filter, groups: &[Row]) -> Markup {
         })
     };
     html! {
-        table {
+        table.groups {
             (head(&["Type", "Error"], &["Messages", "Newest", "Actions"]))
             @for row in groups {
                 tr {
                     th scope="row" { (name(row, "message_type")) }
-                    td { a href=(address(row)) { (name(row, "error")) } }
+                    td { a.short href=(group(row)) { (name(row, "error")) } }
                     (number("Messages", &filter.status, row.get("count"), None))
                     (cell("Newest", time(row.get("time"))))
-                    td.right { @if session.may_act {
-                        form method="post" action=(address(row)) {
-                            button name=(RETRY.name) value="all" { "Retry all" }
-                            button name=(SKIP.name) value="all" { "Skip all" }
+                    td.right.actions { @if session.may_act {
+                        form method="post" action=(group(row)) {
+                            @for action in [RETRY, SKIP] {
+                                (button_for_all(&action, row.get("count"), row.get("error")))
+                            }
                         }
                     } }
                 }
@@ -133,13 +136,11 @@ fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
 
 fn bulk_actions(filter: &Filter, counts: &[Row]) -> Markup {
     html! {
-        form method="post" {
+        form.buttons method="post" action=(link(filter)) {
             "All matching messages: "
             @for action in [RETRY, FORCE, SKIP] {
                 @let number = count(filter, counts, action.statuses);
-                @if number > 0 {
-                    button name=(action.name) value="all" { (action.button) " " (grouped(number)) } " "
-                }
+                @if number > 0 { (button_for_all(&action, number, "")) }
             }
         }
     }
@@ -154,16 +155,26 @@ pub(crate) struct Start {
 pub(crate) async fn list(
     State(database): Console,
     method: Method,
-    Query(filter): Query<Filter>,
-    Query(Start { after }): Query<Start>,
+    Query(mut filter): Query<Filter>,
+    Query(Start { mut after }): Query<Start>,
     Form(form): Fields,
 ) -> Page {
     let session = database.open().await?;
     let notice = act(&session, method, &form, &filter).await?;
+    // When an action has emptied a group, the operator wants to see the remaining ones.
+    if !notice.is_empty()
+        && !filter.error.is_empty()
+        && session.page(&filter, "").await?.0.is_empty()
+    {
+        filter.error.clear();
+        filter.message_type.clear();
+        after.clear();
+    }
     let counts = session.counts(&filter).await?;
     let (messages, next) = session.page(&filter, &after).await?;
     let has_errors = !["", "ready", "leased", "waiting"].contains(&&*filter.status);
-    let groups = match has_errors && filter.error.is_empty() && after.is_empty() {
+    let are_few = count(&filter, &counts, SKIP.statuses) <= GROUPED;
+    let groups = match has_errors && are_few && filter.error.is_empty() && after.is_empty() {
         true => session.groups(&filter).await?,
         false => Vec::new(),
     };
@@ -171,11 +182,13 @@ pub(crate) async fn list(
         .query("SELECT name FROM sequence_type ORDER BY 1", &[])
         .await?;
     let content = html! {
+        @if after.is_empty() { (address(&link(&filter))) }
         h1 { "Messages" }
+        (banners(&session, &filter.name).await?)
         (tabs(&filter, &counts))
         (filter_form(&filter, &sequences, &counts))
         @if !filter.error.is_empty() { p { "Error: " strong { bdi { (filter.error) } } } }
-        @if groups.len() > 1 { (error_table(&session, &filter, &groups)) }
+        @if !groups.is_empty() { (error_table(&session, &filter, &groups)) }
         @if messages.is_empty() { p.answer { "No messages match." } } @else {
             @if session.may_act { (bulk_actions(&filter, &counts)) }
             (message_table(&session, &messages).await?)

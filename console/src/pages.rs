@@ -1,4 +1,4 @@
-//! The overview, the search, and the page of a context.
+//! The search, and the page of a context.
 
 use std::time::SystemTime;
 
@@ -14,15 +14,16 @@ use serde::Deserialize;
 use tokio_postgres::Row;
 
 use crate::{
-    actions::{CLOSE, FORCE_ALL, SKIP_GAP, act},
-    database::{Filter, PAGE, Rates, pattern},
+    actions::{CLOSE, FORCE_ALL, RETRY, SKIP_GAP, act, missing_positions},
+    database::{Filter, PAGE, pattern},
     layout::{
-        Console, Fields, Instead, Page, age, causes, cell, grouped, head, name, number, page,
-        plural, time,
+        Console, Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural,
+        time,
     },
+    pause::banners,
     picture::{answer, is_by_arrival, line, order, positions},
-    queries::{BLOCKED, CONTEXT, EXACT, FOUND, QUEUE, TYPES},
-    table::{LISTS, button, link, message_table},
+    queries::{CONTEXT, EXACT, FOUND, QUEUE, TYPES},
+    table::{button, labelled, link, message_table},
 };
 
 fn context_table(rows: &[Row]) -> Markup {
@@ -35,7 +36,7 @@ fn context_table(rows: &[Row]) -> Markup {
                         a.short href={ "/contexts/" (row.get::<_, i64>("id")) } { (name(row, "context_id")) }
                     }
                     td data-label="Sequence" { (name(row, "sequence_name")) }
-                    td data-label="Waits for" { (causes(row.get("cause"))) }
+                    td data-label="Waits for" { (awaited(row.get("cause"))) }
                     (number("Waiting", "waiting", row.get("waiting"), None))
                     (number("Ready", "ready", row.get("ready"), None))
                     (number("Failed", "dead", row.get("failed"), None))
@@ -44,95 +45,6 @@ fn context_table(rows: &[Row]) -> Markup {
             }
         }
     }
-}
-
-fn list(status: &str, kind: &str, name: &str) -> String {
-    link(&Filter {
-        status: status.to_owned(),
-        kind: kind.to_owned(),
-        name: name.to_owned(),
-        ..Filter::default()
-    })
-}
-
-/// Says what needs an operator, and how much work the consumers have left.
-fn summary(owners: &[Row], blocked: Option<&Row>) -> Markup {
-    let sum = |column: &str| -> i64 { owners.iter().map(|row| row.get::<_, i64>(column)).sum() };
-    let [contexts, messages] = ["total", "blocked"].map(|it| blocked.map_or(0, |row| row.get(it)));
-    let dead = sum("dead");
-    let backlog = sum("ready") + sum("leased") + sum("overdue") + sum("waiting") - messages;
-    let is_late = |row: &&Row| age(row.get("ready_since")).is_some_and(|age| age.as_secs() > 60);
-    let late: Vec<_> = owners.iter().filter(is_late).collect();
-    html! {
-        p.answer {
-            @if contexts == 0 && dead == 0 && late.is_empty() { "Nothing is stuck. " }
-            @if dead > 0 {
-                a href=(list("dead", "", "")) { (plural(dead, "dead letter")) } " will not be retried. "
-            }
-            @if contexts > 0 {
-                a href=(list("waiting", "", "")) { (plural(contexts, "context")) }
-                @if contexts == 1 { " is blocked. " } @else { " are blocked. " }
-            }
-            @if backlog > 0 { "The backlog is " (plural(backlog, "message")) ". " }
-        }
-        @if !late.is_empty() {
-            p {
-                "Due messages are not being fetched in time: "
-                @for (index, row) in late.iter().enumerate() {
-                    @if index > 0 { ", " }
-                    strong { (name(row, "name")) } " (" (time(row.get("ready_since"))) ")"
-                }
-                "."
-            }
-        }
-    }
-}
-
-fn owner_table(owners: &[Row], rates: &Rates) -> Markup {
-    let mut right = LISTS.map(|(_, title)| title).to_vec();
-    right.push("Oldest wait");
-    right.extend((!rates.is_empty()).then_some("Per minute"));
-    html! {
-        table {
-            (head(&["Name"], &right))
-            @for row in owners {
-                @let (name, is_plain): (&str, bool) = (row.get("name"), row.get("is_plain"));
-                @let kind = if is_plain { "consumer" } else { "" };
-                @let since = ["waiting_since", "ready_since"].into_iter().filter_map(|it| row.get(it));
-                tr {
-                    th scope="row" {
-                        a href=(list("", kind, name)) { bdi { (name) } }
-                        @if is_plain { " " small { "consumer" } }
-                    }
-                    @for (status, label) in LISTS {
-                        (number(label, status, row.get(status), Some(list(status, kind, name))))
-                    }
-                    (cell("Oldest wait", time(since.min())))
-                    @if !rates.is_empty() {
-                        @let rate = rates.get(name).unwrap_or(&0.0);
-                        (cell("Per minute", html! { (rate.round()) }))
-                    }
-                }
-            }
-        }
-    }
-}
-
-pub(crate) async fn overview(State(database): Console) -> Page {
-    let session = database.open().await?;
-    let owners = session.owners().await?;
-    let blocked = session.contexts(BLOCKED, &[]).await?;
-    let content = html! {
-        h1 { "Overview" }
-        (summary(&owners, blocked.first()))
-        @if !blocked.is_empty() {
-            h2 { "Blocked contexts" small { " oldest first" } }
-            (context_table(&blocked))
-        }
-        h2 { "Sequences and consumers" }
-        (owner_table(&owners, &session.rates().await?))
-    };
-    Ok(page(Some(&session), "Overview", "", content))
 }
 
 #[derive(Deserialize)]
@@ -199,6 +111,30 @@ pub(crate) async fn search(
     Ok(page(Some(&session), "Search", "", content).into_response())
 }
 
+/// The buttons of an open context, the safest first. Each one is only there if it has an effect.
+fn repairs(context: &Row, messages: &[Row]) -> Markup {
+    let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
+    let target = context.get("target");
+    let can_retry =
+        |row: &Row| RETRY.statuses.contains(&row.get("status")) && !row.get::<_, bool>("rejected");
+    let close = match waiting {
+        0 => CLOSE.button.to_owned(),
+        _ => format!("Close and dead-letter {}", plural(waiting, "message")),
+    };
+    html! {
+        form.buttons method="post" {
+            @if messages.iter().any(can_retry) {
+                (labelled(&RETRY, &RETRY.applied_to(&plural(failed, "failed message")), "all", ""))
+            }
+            @if let Some(positions) = missing_positions(context) {
+                (labelled(&SKIP_GAP, &SKIP_GAP.applied_to(&positions), target, ""))
+            }
+            @if waiting > 0 { (button(&FORCE_ALL, target, "")) }
+            (labelled(&CLOSE, &close, target, ""))
+        }
+    }
+}
+
 pub(crate) async fn context(
     State(database): Console,
     method: Method,
@@ -227,13 +163,9 @@ pub(crate) async fn context(
     let (messages, more) = session.page(&filter, "").await?;
     let processed = session.processed_in(id).await?;
     let next: Option<i64> = context.get("next_position");
-    let actions = [
-        (SKIP_GAP, next.is_some() && waiting > 0),
-        (FORCE_ALL, waiting + failed > 0),
-        (CLOSE, true),
-    ];
     let content = html! {
         h1 { bdi { (title) } " " small { bdi { (sequence) } ", " (state.to_lowercase()) } }
+        (banners(&session, sequence).await?)
         (answer(context, &types, &queue))
         @if let Some(next) = next {
             (positions(next, context, &queue))
@@ -242,13 +174,7 @@ pub(crate) async fn context(
         } @else {
             div { (order(&types)) }
         }
-        @if session.may_act && state == "OPEN" {
-            form method="post" {
-                @for (action, _) in actions.iter().filter(|(_, is_possible)| *is_possible) {
-                    (button(action, context.get("target"), "")) " "
-                }
-            }
-        }
+        @if session.may_act && state == "OPEN" { (repairs(context, &messages)) }
         @if !messages.is_empty() {
             h2 { "Unprocessed messages" small { " " (grouped(unprocessed)) } }
             (message_table(&session, &messages).await?)
@@ -257,7 +183,7 @@ pub(crate) async fn context(
             }
         }
         @if !processed.is_empty() {
-            h2 { "Processed messages" @if processed.len() == PAGE { small { " latest " (PAGE) } } }
+            h2 { "Finished messages" @if processed.len() == PAGE { small { " latest " (PAGE) } } }
             (message_table(&session, &processed).await?)
         }
         p.none {

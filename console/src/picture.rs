@@ -22,7 +22,8 @@ const LINE: usize = 8;
 fn describe(status: &str) -> (&'static str, &'static str) {
     match status {
         "processed" => ("✓", "processed"),
-        "skipped" => ("✓", "skipped"),
+        "skipped" => ("↷", "skipped"),
+        "passed" => ("?", "processed or skipped"),
         "claimed" => ("✓", "claimed"),
         "ready" => ("▶", "ready"),
         "waiting" => ("⋯", "waiting"),
@@ -32,7 +33,6 @@ fn describe(status: &str) -> (&'static str, &'static str) {
         "retry" => ("↻", "retry scheduled"),
         "overdue" => ("↻", "retry overdue"),
         "missing" => ("?", "has not arrived"),
-        "never" => ("?", "never arrived"),
         _ => ("", "not arrived"),
     }
 }
@@ -246,40 +246,52 @@ pub(crate) fn line(queue: &[Row], unprocessed: i64) -> Markup {
     }
 }
 
-/// Shows the positions of a context in one line, with its gaps.
-pub(crate) fn positions(next: i64, context: &Row, queue: &[Row]) -> Markup {
-    let stored = queue.iter().filter_map(|row| {
-        let position: i64 = row.get::<_, Option<i64>>("position")?;
-        Some((position, position, row.get("status")))
-    });
-    let [from, to] = ["ahead_from", "ahead_to"].map(|it| context.get::<_, Vec<i64>>(it));
-    let ahead = from.into_iter().zip(to);
-    let ahead: Vec<_> = ahead
-        .map(|(first, last)| (first, last, "processed"))
-        .collect();
-    // Claims of processed messages have no position, so only their number says whether some of the
-    // positions before the next one have never arrived.
-    let processed_ahead: i64 = ahead.iter().map(|(first, last, _)| last - first + 1).sum();
-    let arrived = context.get::<_, i64>("arrived") - processed_ahead;
-    let never = (next - 1 - arrived).max(0);
-    let mut known: Vec<(i64, i64, &str)> = stored.chain(ahead).collect();
+/// Reads a column that has the first and the last position of each range.
+fn ranges(context: &Row, column: &str, status: &'static str) -> Vec<(i64, i64, &'static str)> {
+    let bounds: Vec<i64> = context.get(column);
+    let ranges = bounds.chunks_exact(2);
+    ranges.map(|it| (it[0], it[1], status)).collect()
+}
+
+/// Puts ranges in order, and gives the positions between them, from `start` on, a status of their own.
+fn fill<'a>(
+    start: i64,
+    mut known: Vec<(i64, i64, &'a str)>,
+    between: &'a str,
+) -> Vec<(i64, i64, &'a str)> {
     known.sort_unstable();
     let mut line = Vec::new();
-    let mut after = next;
+    let mut after = start;
     for (first, last, status) in known {
-        line.extend([(after, first - 1, "missing"), (first, last, status)]);
+        line.extend([(after, first - 1, between), (first, last, status)]);
         after = last + 1;
     }
+    line.retain(|(first, last, _)| first <= last);
+    line
+}
+
+/// Shows the positions of a context in one line: the latest that have passed, and the next ones.
+pub(crate) fn positions(next: i64, context: &Row, queue: &[Row]) -> Markup {
+    let length = |ranges: &[(i64, i64, &str)]| -> i64 {
+        ranges.iter().map(|(first, last, _)| last - first + 1).sum()
+    };
+    let mut skipped = ranges(context, "skipped", "skipped");
+    let mut ahead = ranges(context, "ahead", "processed");
+    // Versions before 0.6.0 did not record the gaps that they skipped. Then too few are processed.
+    let is_known =
+        context.get::<_, i64>("processed") - length(&ahead) >= next - 1 - length(&skipped);
+    skipped.push((next, next - 1, ""));
+    let past = fill(1, skipped, if is_known { "processed" } else { "passed" });
+    let (earlier, past) = past.split_at(past.len().saturating_sub(LINE));
+    ahead.extend(queue.iter().filter_map(|row| {
+        let position: i64 = row.get::<_, Option<i64>>("position")?;
+        Some((position, position, row.get("status")))
+    }));
+    let earlier = earlier.last().map(|(_, last, _)| (1, *last, "passed"));
+    let line = earlier.into_iter().chain(past.iter().copied());
     html! {
         ol.positions {
-            @if next > 1 {
-                li.processed[never < next - 1].never[never == next - 1] {
-                    strong { "1" @if next > 2 { "–" (next - 1) } }
-                    @if never < next - 1 { (badge("processed")) }
-                    @if never > 0 { span { (never) " " (badge("never")) } }
-                }
-            }
-            @for (first, last, status) in line.into_iter().filter(|it| it.0 <= it.1).take(60) {
+            @for (first, last, status) in line.chain(fill(next, ahead, "missing").into_iter().take(60)) {
                 li.(status) {
                     strong { (first) @if last > first { "–" (last) } }
                     (badge(status))

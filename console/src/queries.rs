@@ -9,7 +9,49 @@ macro_rules! status {
     };
 }
 
-/// What the role may do. The last column detects an inbox that lacks the views of this version.
+/// The first line of the error of the row `m`. It is never empty, which in a filter means all errors.
+macro_rules! headline {
+    () => {
+        "coalesce(nullif(split_part(ltrim(left(m.last_error, 200), E' \\r\\n'), E'\\n', 1), ''),
+            CASE WHEN m.attempts = 0 AND m.status <> 'dead' THEN 'postponed' ELSE 'no error' END)"
+    };
+}
+
+/// The group of the error of the row `m`: its first line, with `#` for each word that has a digit, such
+/// as an id or a time. Status codes stay, because a 503 is retried and a 422 is not: a short number after
+/// a word like "status", one at the start or before a reason phrase, and an SQLSTATE.
+///
+/// Lookbehinds would double the time. Instead, underscores around a code keep it from being a word,
+/// and meanwhile line breaks stand in for the text's own underscores.
+#[rustfmt::skip]
+macro_rules! error_group {
+    () => { concat!("
+        translate(regexp_replace(regexp_replace(translate(", headline!(), r", '_', E'\n'),
+            '([Ss]tatus|STATUS|[Cc]ode|CODE|[Hh]ttp|HTTP(/[0-9.]+)?|[Ee]rrno|[Ee]rror|[Rr]esponse'
+            '|returned|answered|responded( with)?)[^[:alnum:]/.]{1,4}\d{1,3}\M'
+            '|^[45]\d\d\M|\m[45]\d\d \(?[A-Z][a-z]|(SQLSTATE|SQLState|sqlstate)\W{1,3}[0-9A-Z]{5}\M', '_\&_', 'g'),
+            '\m[[:alnum:]-]*[0-9][[:alnum:]-]*\M', '#', 'g'), E'\n_', '_')") };
+}
+
+/// Up to how many failed messages are grouped by error. For more, that takes too many seconds.
+pub(crate) const GROUPED: i64 = 100_000;
+
+/// What the console derives from the row `m`, as `e`.
+#[rustfmt::skip]
+macro_rules! derived {
+    () => { concat!("
+    CROSS JOIN LATERAL (SELECT ", status!(), " AS status,
+        CASE
+            WHEN m.invalid THEN 'invalid'
+            WHEN m.status = 'retry' OR m.status = 'overdue' AND m.leased_until IS NULL
+                AND (m.forgiven_attempts = 0 OR m.attempts > m.forgiven_attempts) THEN 'retrying'
+        END AS flag,
+        ", error_group!(), " AS error,
+        CASE m.status WHEN 'dead' THEN -1 ELSE 1 END
+            * extract(epoch FROM m.state_changed_at) AS place) AS e") };
+}
+
+/// What the role may do. The sixth column detects an inbox that lacks the objects of this version.
 pub(crate) const RIGHTS: &str = "
     SELECT format('%s @ %s', current_user, current_database()),
         has_function_privilege(to_regprocedure('inbox_skip(bigint)'), 'EXECUTE') IS TRUE
@@ -17,7 +59,8 @@ pub(crate) const RIGHTS: &str = "
         has_column_privilege(to_regclass('sequenced_message'), 'payload', 'SELECT') IS TRUE,
         to_regprocedure('inbox_stat_counters(boolean)') IS NOT NULL,
         extract(epoch FROM now())::text,
-        to_regclass('sequenced_message') IS NOT NULL AND to_regclass('inbox_consumers') IS NULL";
+        to_regclass('sequenced_message') IS NOT NULL AND to_regclass('inbox_paused_consumer') IS NULL,
+        to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
 
 /// What is stored for each sequence and plain consumer. A sequence includes its messages without a
 /// context. Those that need an operator come first.
@@ -25,11 +68,12 @@ pub(crate) const RIGHTS: &str = "
 pub(crate) const OWNERS: &str = concat!("
     WITH stored (name, kind, status, invalid, messages, since) AS (
         SELECT m.name, m.kind, ", status!(), ", m.invalid, count(*),
-            min(coalesce(m.next_attempt_at, m.state_changed_at))
+            min(coalesce(m.lease_expired_at, m.next_attempt_at, m.state_changed_at))
         FROM inbox_messages m GROUP BY 1, 2, 3, 4
         UNION ALL SELECT s.name, 'sequence', NULL, false, 0, NULL FROM sequence_type s
         UNION ALL SELECT c.name, 'consumer', NULL, false, 0, NULL FROM inbox_consumers c)
     SELECT name, bool_and(kind = 'consumer') AS is_plain,
+        EXISTS (SELECT FROM inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
         coalesce(sum(messages) FILTER (WHERE status = 'dead'), 0)::bigint AS dead,
         coalesce(sum(messages) FILTER (WHERE invalid), 0)::bigint AS invalid,
         coalesce(sum(messages) FILTER (WHERE status = 'waiting'), 0)::bigint AS waiting,
@@ -48,24 +92,108 @@ pub(crate) const OWNERS: &str = concat!("
 pub(crate) const PROCESSED: &str = "
     SELECT coalesce(t.sequence_name, c.name),
         sum(c.claimed + c.received_process
-            + CASE c.kind WHEN 'consumer' THEN c.retried ELSE c.released END)::double precision,
-        min(c.stats_since)
+            + CASE c.kind WHEN 'consumer' THEN c.retried ELSE c.released END)::double precision
     FROM inbox_stat_counters(true) AS c
     LEFT JOIN sequence_message_type t ON c.kind = 'sequence' AND t.message_type = c.name
     WHERE c.name IS NOT NULL
     GROUP BY 1";
 
-/// The blocked contexts that have waited longest, with the number of all blocked contexts and of
-/// their waiting messages. Those in a context with a message that is due are only a backlog.
-pub(crate) const BLOCKED: &str = "
-    SELECT m.sequence_instance_id AS id, count(*) OVER () AS total,
-        (sum(count(*)) OVER ())::bigint AS blocked,
-        row_number() OVER (ORDER BY min(m.state_changed_at)) AS place
-    FROM inbox_messages m
-    WHERE m.status IN ('waiting', 'ready')
-    GROUP BY 1
-    HAVING bool_and(m.next_attempt_at IS NULL)
-    ORDER BY place LIMIT 10";
+/// How many claims were inserted, and how many stored messages were taken. PostgreSQL counts both in
+/// either edition, including those that were rolled back.
+pub(crate) const WRITES: &str = "
+    SELECT CASE s.relname WHEN 'sequenced_message' THEN 'taken' ELSE 'claims' END,
+        sum(CASE s.relname WHEN 'sequenced_message' THEN s.n_tup_del ELSE s.n_tup_ins END)::double precision
+    FROM pg_stat_all_tables s
+    WHERE s.relid = ANY ('{inbox_claim_0, inbox_claim_1, inbox_claim_2, sequential_inbox_idempotence,
+        sequenced_message}'::regclass[])
+    GROUP BY 1";
+
+/// The consumer of this name, if it is paused. Without a name, all that are.
+pub(crate) const PAUSED: &str = "
+    SELECT p.consumer, p.paused_at FROM inbox_paused_consumer p WHERE $1 IN ('', p.consumer) ORDER BY 2, 1";
+
+/// The contexts with waiting messages, as `c`. The `cause` is `gap`, `failure`, `missing` for a
+/// predecessor that has not arrived, or NULL if the messages are only a backlog.
+macro_rules! waiting_contexts {
+    () => {
+        "(SELECT i.id, i.name, l.waiting, l.since, concat_ws('/', i.id, i.state, i.next_position) AS target,
+            CASE
+                WHEN i.next_position IS NOT NULL AND NOT EXISTS (
+                    SELECT FROM sequenced_message m
+                    WHERE m.sequence_instance_id = i.id AND m.position = i.next_position AND NOT m.rejected
+                      AND m.state IN ('INCOMING', 'WAITING', 'READY', 'FAILED')) THEN 'gap'
+                WHEN l.moves THEN NULL
+                WHEN l.has_retry OR l.has_failed AND t.on_failure = 'block' THEN 'failure'
+                ELSE 'missing'
+            END AS cause
+        FROM (
+            SELECT m.sequence_instance_id AS id, count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
+                min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS since,
+                bool_or(m.state = 'READY') OR bool_or(m.state = 'INCOMING') AND NOT bool_or(m.state = 'FAILED') AS moves,
+                bool_or(m.state = 'FAILED' AND NOT m.rejected) AS has_failed,
+                bool_or(m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) AS has_retry
+            FROM sequenced_message m
+            GROUP BY 1 HAVING bool_or(m.state = 'WAITING')) AS l
+        JOIN sequence_instance i USING (id)
+        JOIN sequence_type t USING (name)
+        OFFSET 0) AS c"
+    };
+}
+
+/// The blocked contexts of each sequence and cause, with the three that have waited longest.
+#[rustfmt::skip]
+pub(crate) const BLOCKED: &str = concat!("
+    SELECT c.name, c.cause, count(*) AS contexts, sum(c.waiting)::bigint AS waiting, min(c.since) AS since,
+        (array_agg(c.id ORDER BY c.since, c.id))[:3] AS oldest
+    FROM ", waiting_contexts!(), "
+    WHERE c.cause IS NOT NULL
+    GROUP BY 1, 2 ORDER BY 2, 3 DESC, 1");
+
+/// The oldest gaps of a sequence, as targets of an action. A form has no room for more.
+#[rustfmt::skip]
+pub(crate) const GAPS: &str = concat!("
+    SELECT c.target FROM ", waiting_contexts!(), "
+    WHERE c.name = $1 AND c.cause = 'gap' ORDER BY c.since, c.id LIMIT 1000");
+
+/// Failed messages by consumer and error, with the contexts that they block and the number of all such
+/// `groups`. Each consumer has its largest groups here, and its small ones if they block a context.
+/// Unless the parameter is true, all errors count as one.
+#[rustfmt::skip]
+pub(crate) const FAILURES: &str = concat!("
+    WITH failed AS (
+        SELECT m.name, CASE e.status WHEN 'dead' THEN 'dead' ELSE e.flag END AS status,
+            CASE WHEN $1 THEN e.error ELSE '' END AS error,
+            m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
+            min(", headline!(), ") AS first, max(", headline!(), ") AS last,
+            bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid
+        FROM inbox_messages m ", derived!(), "
+        WHERE m.state = 'FAILED' AND (e.status = 'dead' OR e.flag = 'retrying')
+        GROUP BY 1, 2, 3, 4),
+    grouped AS (
+        SELECT f.name, f.status, f.error, CASE WHEN count(f.instance) = 0 THEN 'consumer' ELSE '' END AS kind,
+            CASE
+                WHEN min(f.first) = max(f.last) THEN min(f.first)
+                WHEN $1 THEN f.error
+                ELSE 'Various errors, too many to group. Search them.'
+            END AS title,
+            sum(f.messages)::bigint AS messages, min(f.id) AS id, max(f.time) AS time,
+            bool_and(f.are_rejected AND NOT f.has_invalid) AS are_rejected,
+            count(*) FILTER (WHERE w.waiting > 0) AS contexts, sum(w.waiting)::bigint AS waiting
+        FROM failed f
+        CROSS JOIN LATERAL (
+            SELECT count(*) AS waiting FROM sequenced_message m
+            WHERE m.sequence_instance_id = f.instance AND m.state = 'WAITING' AND NOT f.are_rejected
+              AND (f.status <> 'dead' OR (SELECT t.on_failure FROM sequence_type t WHERE t.name = f.name) = 'block')) AS w
+        GROUP BY 1, 2, 3)
+    SELECT * FROM (
+        SELECT g.*, count(*) OVER () AS groups, row_number() OVER (
+            PARTITION BY g.name, g.status, g.contexts > 0 ORDER BY g.messages DESC, g.time DESC) AS rank
+        FROM grouped g ORDER BY rank, g.contexts DESC, g.messages DESC LIMIT 20) AS g
+    ORDER BY g.status, g.messages DESC, g.contexts DESC, g.name, g.error");
+
+/// The contexts with these ids, in their order.
+pub(crate) const LISTED: &str =
+    "SELECT * FROM unnest($1::bigint[]) WITH ORDINALITY AS l (id, place)";
 
 /// The contexts that a search finds by their own id, or by that of a message. Those with messages
 /// that are not processed come first.
@@ -91,19 +219,17 @@ pub(crate) const FOUND: &str = "
 pub(crate) const EXACT: &str = "
     SELECT i.id FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1";
 
-/// A context. `arrived` is the number of its positions that are processed, or were passed after a
-/// failure.
+/// A context. If its next position is missing, `gap_end` is the last one of that gap.
 pub(crate) const CONTEXT: &str = "
-    SELECT s.*, ARRAY(SELECT lower(r) FROM unnest(s.processed_ahead) AS r) AS ahead_from,
-        ARRAY(SELECT upper(r) - 1 FROM unnest(s.processed_ahead) AS r) AS ahead_to,
-        concat_ws('/', id, s.state, s.next_position) AS target,
-        s.processed - m.skipped_ahead + m.failed AS arrived, t.ordering, t.on_failure
+    SELECT s.*, t.ordering, t.on_failure, concat_ws('/', id, s.state, s.next_position) AS target,
+        ARRAY(SELECT unnest(ARRAY[lower(r), upper(r) - 1]) FROM unnest(s.processed_ahead) AS r) AS ahead,
+        ARRAY(SELECT unnest(ARRAY[lower(r), upper(r) - 1]) FROM unnest(s.skipped_positions) AS r) AS skipped,
+        nullif(least(lower(s.processed_ahead), (
+            SELECT min(m.position) FROM sequenced_message m
+            WHERE m.sequence_instance_id = s.id AND m.position >= s.next_position AND NOT m.rejected)),
+            s.next_position) - 1 AS gap_end
     FROM inbox_sequences s
     LEFT JOIN sequence_type t ON t.name = s.sequence_name
-    CROSS JOIN LATERAL (
-        SELECT count(*) FILTER (WHERE m.state = 'SKIPPED' AND m.position > s.next_position) AS skipped_ahead,
-            count(*) FILTER (WHERE m.state = 'FAILED' AND m.position < s.next_position AND NOT m.rejected) AS failed
-        FROM sequenced_message m WHERE m.sequence_instance_id = s.id) AS m
     WHERE id = $1";
 
 /// The declared message types of a sequence, each with its status in an instance. The last
@@ -113,6 +239,9 @@ pub(crate) const TYPES: &str = concat!("
     SELECT d.*, m.error,
         CASE
             WHEN m.status IS NOT NULL THEN m.status
+            WHEN EXISTS (
+                SELECT FROM sequenced_message k
+                WHERE k.sequence_instance_id = $2 AND k.state = 'SKIPPED' AND k.message_type = d.name) THEN 'skipped'
             WHEN EXISTS (
                 SELECT FROM sequential_inbox_idempotence c
                 WHERE c.sequence_instance_id = $2 AND c.message_type = d.name
@@ -177,6 +306,7 @@ pub(crate) const STORED: &str = concat!("
          WHERE i.id = m.sequence_instance_id AND i.next_position IS NOT NULL) AS position,
         ", status!(), " AS status, m.attempts, left(m.last_error, 500) AS error, s.rejected,
         m.waits_for, m.invalid, left(nullif(m.type, m.message_type), 500) AS label, m.leased_until,
+        m.lease_expired_at,
         concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target,
         CASE WHEN m.status IN ('retry', 'overdue') THEN m.next_attempt_at
             ELSE m.state_changed_at END AS time
@@ -186,9 +316,16 @@ pub(crate) const STORED: &str = concat!("
 pub(crate) const CLAIMED: &str = "
     SELECT NULL::bigint AS id, coalesce(i.name, c.id1) AS name, c.id1 AS message_type,
         c.id2 AS idempotence_id, c.sequence_instance_id, i.context_id, NULL::bigint AS position,
-        CASE WHEN c.processed_at IS NULL THEN 'claimed' ELSE 'processed' END AS status,
+        CASE
+            WHEN c.processed_at IS NULL THEN 'claimed'
+            WHEN EXISTS (
+                SELECT FROM sequenced_message k
+                WHERE k.message_type = c.id1 AND k.idempotence_id = c.id2 AND k.state = 'SKIPPED') THEN 'skipped'
+            ELSE 'processed'
+        END AS status,
         0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
-        false AS invalid, NULL AS label, NULL::timestamptz AS leased_until, NULL AS target,
+        false AS invalid, NULL AS label, NULL::timestamptz AS leased_until,
+        NULL::timestamptz AS lease_expired_at, NULL AS target,
         coalesce(c.processed_at, c.claimed_at) AS time
     FROM claim c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
     WHERE NOT EXISTS (
@@ -207,7 +344,7 @@ pub(crate) const PACKED: &str = "
     SELECT NULL, o.name, o.name, k.id, NULL, NULL, NULL, 'claimed', 0,
         format('between %s and %s UTC', to_char(p.claimed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI'),
             to_char(t.before AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI')),
-        false, NULL, false, NULL, NULL, NULL, t.before
+        false, NULL, false, NULL, NULL, NULL, NULL, t.before
     FROM owner o
     CROSS JOIN (SELECT DISTINCT id FROM unnest($1) AS id WHERE octet_length(id) BETWEEN 1 AND 1024) AS k
     CROSS JOIN LATERAL inbox_lookup(o.name, k.id) AS p
@@ -215,17 +352,11 @@ pub(crate) const PACKED: &str = "
     WHERE p.message_id IS NULL AND NOT EXISTS (
         SELECT FROM inbox_claims c WHERE c.kind = p.kind AND c.id1 = o.name AND c.id2 = k.id)";
 
-/// The messages of a filter. Errors that differ only in numbers and ids count as the same. Dead
-/// letters come first, the newest of them at the top. Of all others, the oldest are at the top.
+/// The messages of a filter. Dead letters come first, the newest of them at the top. Of all others,
+/// the oldest are at the top.
 #[rustfmt::skip]
 pub(crate) const FILTER: &str = concat!("
-    FROM inbox_messages m
-    CROSS JOIN LATERAL (SELECT ", status!(), " AS status,
-        CASE WHEN m.invalid THEN 'invalid' END AS flag,
-        regexp_replace(split_part(left(coalesce(m.last_error, 'no error'), 200), E'\\n', 1),
-            '[[:alnum:]-]*[0-9][[:alnum:]-]*', '#', 'g') AS error,
-        CASE m.status WHEN 'dead' THEN -1 ELSE 1 END
-            * extract(epoch FROM m.state_changed_at) AS place) AS e
+    FROM inbox_messages m ", derived!(), "
     WHERE ($1 = '' OR $1 IN (m.name, m.message_type)) AND ($2 = '' OR m.message_type = $2)
       AND ($3 = '' OR e.error = $3) AND ($4::bigint = 0 OR m.sequence_instance_id = $4)
       AND ($6 = '' OR m.kind = $6)

@@ -6,7 +6,7 @@ use tokio_postgres::Row;
 use crate::{
     actions::{Action, FORCE, RETRY, SKIP},
     database::{Filter, Session},
-    layout::{Page, causes, head, name, time},
+    layout::{Page, awaited, grouped, head, name, time},
     picture::badge,
 };
 
@@ -21,16 +21,49 @@ pub(crate) const LISTS: [(&str, &str); 7] = [
     ("retry", "Retry scheduled"),
 ];
 
-/// Returns the URL of a list.
-pub(crate) fn link(filter: &Filter) -> String {
-    let query = serde_urlencoded::to_string(filter).unwrap_or_default();
-    format!("/messages?{query}")
+fn query(filter: &Filter) -> String {
+    serde_urlencoded::to_string(filter).unwrap_or_default()
 }
 
-/// A button that sends its form. The label says what it is for, if that is not clear.
-pub(crate) fn button(action: &Action, target: &str, message: &str) -> Markup {
-    let label = (!message.is_empty()).then(|| format!("{} {message}", action.button));
-    html! { button name=(action.name) value=(target) aria-label=[label] { (action.button) } }
+/// Returns the URL of a list.
+pub(crate) fn link(filter: &Filter) -> String {
+    format!("/messages?{}", query(filter))
+}
+
+/// Returns the URL of a consumer's messages with one status.
+pub(crate) fn list(status: &str, kind: &str, name: &str) -> String {
+    link(&Filter {
+        status: status.to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        ..Filter::default()
+    })
+}
+
+/// Returns the URL of a form that acts on a filter, and then shows the overview.
+pub(crate) fn on_overview(filter: &Filter) -> String {
+    format!("/?{}", query(filter))
+}
+
+/// A button that sends its form. A screen reader also says what it is `about`. Only what can be undone
+/// looks inviting.
+pub(crate) fn labelled(action: &Action, text: &str, target: &str, about: &str) -> Markup {
+    let label = (!about.is_empty()).then(|| format!("{text} {about}"));
+    let class = if action.is_safe() { "safe" } else { "final" };
+    html! { button class=(class) name=(action.name) value=(target) aria-label=[label] { (text) } }
+}
+
+pub(crate) fn button(action: &Action, target: &str, about: &str) -> Markup {
+    labelled(action, action.button, target, about)
+}
+
+/// A button for everything that matches the filter in the URL of its form.
+pub(crate) fn button_for_all(action: &Action, number: i64, about: &str) -> Markup {
+    let targets = match action.is_for_instance() {
+        true => action.count(number as usize),
+        false => grouped(number),
+    };
+    labelled(action, &action.applied_to(&targets), "all", about)
 }
 
 /// Returns what can be done with a message.
@@ -55,8 +88,10 @@ fn details(row: &Row, payload: Option<&String>) -> Markup {
     html! {
         @if let Some(until) = row.get("leased_until") {
             div { "lease expires " (time(Some(until))) }
+        } @else if let Some(at) = row.get("lease_expired_at") {
+            div { "lease expired " (time(Some(at))) " ago: its handler still runs, or no worker polls" }
         } @else if let Some(waits_for) = row.get("waits_for") {
-            div { "waits for " (causes(waits_for)) }
+            div { "waits for " (awaited(waits_for)) }
         }
         @if row.get::<_, Option<&str>>("error").is_some() { span.short { (name(row, "error")) } }
         @if let Some(number @ 2..) = row.get::<_, Option<i32>>("attempts") {
@@ -105,7 +140,7 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
             }
             td { (badge(status)) @if status != "leased" { " " small { (time(row.get("time"))) } } }
             td { (details(row, payload)) }
-            td.right {
+            td.right.actions {
                 @for action in actions { (button(action, target, &label)) }
             }
         }
@@ -120,14 +155,14 @@ pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
     let has = |action: &&Action| actions.iter().flatten().any(|it| it.name == action.name);
     Ok(html! {
         form method="post" {
-            table {
+            table.messages {
                 (head(&["Message", "Context", "Status", "Details"], &["Actions"]))
                 @for (row, actions) in rows.iter().zip(&actions) {
                     (message_row(row, actions, payload(row)))
                 }
             }
             @if actions.iter().any(|it| !it.is_empty()) {
-                p {
+                p.buttons {
                     "Selected messages: "
                     @for action in [&RETRY, &FORCE, &SKIP].into_iter().filter(has) {
                         (button(action, "selected", "")) " "

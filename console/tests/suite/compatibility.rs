@@ -11,6 +11,7 @@ fn an_older_inbox_gets_a_request_to_upgrade() {
     for script in [
         include_str!("../../../sql/released/inbox--0.3.0.sql"),
         include_str!("../../../sql/released/inbox--0.4.0.sql"),
+        include_str!("../../../sql/released/inbox--0.5.0.sql"),
     ] {
         let database = Database::on(cluster());
         database.execute(&format!(
@@ -54,7 +55,7 @@ fn the_dead_letter_route_of_0_3_0_acts_on_dead_letters_only() {
         // A ninth message of this type has a scheduled retry.
         ("?type=order.placed", "retry=all", "Retried 8 messages."),
         ("", &selected, "Skipped 2 messages."),
-        ("?search=invoice", "skip=all", "Skip: 2 messages?"),
+        ("?search=invoice", "skip=all", "Skip and delete 2 messages?"),
     ] {
         let (status, page) = console.post(&format!("/dead-letters{query}"), form);
         assert!(

@@ -84,6 +84,23 @@ fn long_errors_are_shortened() {
 }
 
 #[test]
+fn too_many_failures_are_not_grouped_by_error() {
+    let database = Database::on(cluster());
+    database.execute(
+        "INSERT INTO sequenced_message (message_type, idempotence_id, state, attempts, last_error)
+         SELECT 'mail', n, 'FAILED', 1, CASE n WHEN 0 THEN 'bounced' ELSE 'timeout' END
+         FROM generate_series(0, 100000) AS n;
+         ANALYZE sequenced_message",
+    );
+    let console = Console::new(&database, &[]);
+    let (_, page) = console.get("/");
+    assert!(
+        page.contains("too many to group") && page.contains(">Retry 100,001<"),
+        "{page}"
+    );
+}
+
+#[test]
 fn half_a_request_does_not_keep_its_connection() {
     let console = Console::new(&shop(), &[]);
     let mut stream = TcpStream::connect(console.host()).unwrap();

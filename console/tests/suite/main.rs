@@ -6,6 +6,7 @@
 mod browser;
 mod compatibility;
 mod limits;
+mod outage;
 mod protocol;
 
 use std::{
@@ -97,6 +98,37 @@ fn shop() -> Database {
     database
 }
 
+/// A database whose name looks good in a picture.
+fn named(name: &str) -> Database {
+    let create = format!("CREATE DATABASE {name} TEMPLATE inbox_template");
+    cluster().sql("postgres", &create).unwrap();
+    Database::named(cluster(), name)
+}
+
+/// Returns the words of some HTML.
+fn visible(html: &str) -> String {
+    let texts = html.split('<').map(|it| it.rsplit('>').next().unwrap());
+    let words: Vec<_> = texts.flat_map(str::split_whitespace).collect();
+    words.join(" ")
+}
+
+/// axe-core finds what people with bad eyes, a screen reader or a keyboard cannot use. The pictures
+/// in `target/console` are those of the documentation.
+fn inspect(browser: &Browser, name: &str) {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
+    fs::create_dir_all(target.join("console")).unwrap();
+    let picture = target.join(format!("console/{name}.png"));
+    fs::write(picture, browser.screenshot()).unwrap();
+    let axe = fs::read_to_string(target.join("axe/node_modules/axe-core/axe.min.js"));
+    let check = format!(
+        "{}; return axe.run().then(it => it.violations.map(it => [it.id, it.nodes.map(it => it.html)]))",
+        axe.expect("scripts/setup/browser.sh has installed axe-core")
+    );
+    assert_eq!(browser.run(&check), json!([]), "{name}");
+    let is_too_wide = "return document.documentElement.scrollWidth > innerWidth";
+    assert_eq!(browser.run(is_too_wide), false, "{name}");
+}
+
 #[test]
 fn an_operator_finds_a_stuck_order_and_retries_its_dead_letter() {
     let database = shop();
@@ -127,16 +159,16 @@ fn an_operator_finds_a_stuck_order_and_retries_its_dead_letter() {
     for name in [
         "Select billing invoice-41",
         "Select billing invoice-42",
-        "Skip",
+        "Skip and delete",
     ] {
         browser.click(name);
     }
-    browser.wait_for("Skip: 2 messages?");
+    browser.wait_for("Skip and delete 2 messages?");
     browser.click("Cancel");
-    browser.click("Skip billing invoice-43");
-    browser.wait_for("Skip: 1 message?");
+    browser.click("Skip and delete billing invoice-43");
+    browser.wait_for("Skip and delete 1 message?");
     browser.wait_for("billing invoice-43");
-    browser.click("Skip");
+    browser.click("Skip and delete 1 message");
     browser.wait_for("Skipped 1 message.");
     let skipped = "SELECT array_agg(idempotence_id) FROM sequenced_message WHERE state = 'SKIPPED'";
     assert_eq!(database.value::<Vec<String>>(skipped), ["invoice-43"]);
@@ -226,7 +258,7 @@ fn each_number_of_the_overview_leads_to_its_list() {
         );
         links += 1;
     }
-    assert_eq!(links, 12);
+    assert_eq!(links, 13);
 }
 
 #[test]
@@ -253,7 +285,7 @@ fn a_long_list_has_pages_and_actions_for_all() {
 
     let (_, page) = console.post(path, "skip=all");
     assert!(
-        page.contains("Skip: 120 messages?") && page.contains("and 110 more"),
+        page.contains("Skip and delete 120 messages?") && page.contains("and 110 more"),
         "{page}"
     );
     // A message that fails now was not meant.
@@ -305,7 +337,7 @@ fn a_question_names_its_target_and_what_happens_next() {
             format!("skip_gap={account}"),
             vec![
                 "account account-12",
-                "Position 4 is skipped. Then position 5 is processed: account.entry entry-5.",
+                "This skips position 4. The next stored message is account.entry entry-5, at position 5.",
             ],
         ),
         (
@@ -343,7 +375,7 @@ fn a_failure_holds_back_its_context_by_arrival() {
         line.find("m2") < line.find("m3") && line.contains("waiting"),
         "{line}"
     );
-    browser.click("Skip customer m2");
+    browser.click("Skip and delete customer m2");
     browser.wait_for("These messages wait for it: customer m3.");
 }
 
@@ -394,9 +426,9 @@ fn a_group_of_dead_letters_is_retried() {
     for (form, notice) in [
         (
             "retry=all",
-            "3 messages could not be retried. Fix the cause of the rejection, or use “Process now”.",
+            "3 messages could not be retried. Fix the cause of the rejection, or use “Process out of order”.",
         ),
-        ("force=all", "Process now: 3 messages?"),
+        ("force=all", "Process 3 messages out of order?"),
         ("force=all&confirmed=yes", "Forced 3 messages."),
     ] {
         let (_, page) = console.post("/messages?status=dead&type=account.entry", form);
@@ -417,13 +449,13 @@ fn two_operators_press_the_same_button() {
     for browser in [&first, &second] {
         browser.open(&console.url("/contexts?search=account-12"));
         browser.wait_for("It waits for position 4, which has not arrived.");
-        browser.click("Skip the gap");
+        browser.click("Skip position 4 for good");
     }
-    first.click("Skip the gap");
+    first.click("Skip 1 gap for good");
     first.wait_for("Skipped 1 gap.");
     first.wait_for("position 5, which is ready");
     // There is another gap now, which this operator has never seen.
-    second.click("Skip the gap");
+    second.click("Skip 1 gap for good");
     second.wait_for("1 gap had already changed.");
 
     // Both wait for the lock of the order.
@@ -522,14 +554,19 @@ fn the_rights_are_those_of_the_role() {
         (database.dsn(), "--schema=public", true, false),
     ] {
         let console = Console::connect(dsn, &[option]);
+        let (status, page) = console.get("/");
+        assert_eq!(status, 200, "{page}");
+        assert_eq!(page.contains("<button"), can_act, "{option}");
         let (status, page) = console.get("/messages");
         assert_eq!(status, 200, "{page}");
         assert_eq!(page.contains("name=\"skip\""), can_act, "{option}");
         assert_eq!(page.contains("EUR"), shows_payloads, "{option}");
         if !can_act {
-            let (status, page) = console.post("/messages", "retry=all");
-            assert_eq!(status, 403);
-            assert!(page.contains("is read-only"), "{page}");
+            for form in ["retry=all", "pause=consumer"] {
+                let (status, page) = console.post("/messages?name=billing", form);
+                assert_eq!(status, 403);
+                assert!(page.contains("is read-only"), "{page}");
+            }
         }
     }
     assert_eq!(database.value::<i64>(failed), before);
@@ -579,14 +616,17 @@ fn the_extension_counts_what_is_processed() {
     let database = Database::named(&cluster, "postgres");
     database.execute(&format!("CREATE EXTENSION sequential_inbox; {SHOP}"));
     let console = Console::new(&database, &[]);
-    let (_, page) = console.get("/");
-    let rates = page.split("\"Per minute\">").skip(1);
-    let rates = rates.map(|it| it.split('<').next().unwrap().parse().unwrap());
-    let rates: Vec<f64> = rates.collect();
-    assert!(
-        rates.iter().filter(|it| **it > 0.0).count() == 3,
-        "{rates:?}"
+    assert_eq!(console.get("/").0, 200);
+    database.execute(
+        "SELECT inbox_claim('billing', 'new'), inbox_receive('order.placed', 'new', 'new')",
     );
+    let rates: Vec<u32> = wait_for("a second sample", || {
+        let (_, page) = console.get("/");
+        let rates = page.split("\"Per minute\">").skip(1);
+        let rates = rates.map(|it| it.split('<').next().unwrap().parse().ok());
+        rates.collect()
+    });
+    assert_eq!(rates.iter().filter(|it| **it > 0).count(), 2, "{rates:?}");
 }
 
 #[test]
@@ -632,29 +672,18 @@ fn it_goes_on_after_a_restart_of_the_server() {
     assert_eq!(console.get("/").0, 200);
 }
 
-/// axe-core finds what people with bad eyes, a screen reader or a keyboard cannot use. The pictures
-/// in `target/console` are those of the documentation.
 #[test]
 fn everybody_can_use_it() {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let axe = fs::read_to_string(target.join("axe/node_modules/axe-core/axe.min.js"));
-    let check = format!(
-        "{}; return axe.run().then(it => it.violations.map(it => [it.id, it.nodes.map(it => it.html)]))",
-        axe.expect("scripts/setup/browser.sh has installed axe-core")
-    );
-    fs::create_dir_all(target.join("console")).unwrap();
-    let create = "CREATE DATABASE shop TEMPLATE inbox_template";
-    cluster().sql("postgres", create).unwrap();
-    let database = Database::named(cluster(), "shop");
+    let database = named("shop");
     database.execute(SHOP);
     let console = Console::new(&database, &[]);
     let browser = Browser::new();
     for (scheme, width) in [("dark", 390), ("light", 1100)] {
         browser.prefer(scheme);
         for (name, path, height) in [
-            ("overview", "/", 660),
+            ("overview", "/", 1300),
             ("search", "/contexts?search=4711", 560),
-            ("context", "/contexts?search=order-4711", 690),
+            ("context", "/contexts?search=order-4711", 670),
             ("positions", "/contexts?search=account-12", 690),
             ("message", "/messages/1", 560),
             ("all", "/messages", 690),
@@ -668,9 +697,7 @@ fn everybody_can_use_it() {
         ] {
             browser.resize(width, height);
             browser.open(&console.url(path));
-            assert_eq!(browser.run(&check), json!([]), "{path} {scheme}");
-            let picture = target.join(format!("console/{name}-{scheme}.png"));
-            fs::write(picture, browser.screenshot()).unwrap();
+            inspect(&browser, &format!("{name}-{scheme}"));
         }
     }
 }

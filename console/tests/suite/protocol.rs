@@ -29,7 +29,8 @@ fn a_backlog_is_neither_failed_nor_blocked() {
     let console = Console::new(&database, &[]);
     let browser = Browser::new();
     browser.open(&console.url("/"));
-    browser.wait_for("Nothing is stuck. The backlog is 6 messages.");
+    browser.wait_for("Nothing is stuck.");
+    browser.wait_for("6\nin the backlog");
     browser.click("Messages");
     for text in [
         "Dead letters 0",
@@ -54,7 +55,7 @@ fn a_backlog_is_neither_failed_nor_blocked() {
 
     database.execute("SELECT inbox_record_failure('customer', 'c1', 'alice', '', 'no street', max_attempts => 1)");
     browser.click("Overview");
-    browser.wait_for("1 context is blocked. The backlog is 4 messages.");
+    browser.wait_for("1\nblocked context\n4\nin the backlog");
 }
 
 #[test]
@@ -72,15 +73,15 @@ fn invalid_messages_are_dead_letters_with_a_list_of_their_own() {
     browser.open(&console.url("/messages?status=dead"));
     browser.wait_for("Dead letters 4");
     browser.click("Invalid 3");
-    browser.wait_for("Skip 3");
+    browser.wait_for("Skip and delete 3");
     assert_eq!(browser.text().matches("✕ invalid").count(), 3);
 
     database.execute(r#"SELECT inbox_declare_sequence('order', '1 day', '[{"type": "placed"}, {"type": "gifted"}]')"#);
     browser.click("Retry gifted o1");
     browser.wait_for("Retried 1 message.");
-    browser.click("Skip 2");
-    browser.wait_for("Skip: 2 messages?");
-    browser.click("Skip");
+    browser.click("Skip and delete 2");
+    browser.wait_for("Skip and delete 2 messages?");
+    browser.click("Skip and delete 2 messages");
     browser.wait_for("Skipped 2 messages.");
     browser.wait_for("Dead letters 1");
 }

@@ -1,0 +1,111 @@
+//! The overview: the totals, why messages are stuck, and a row for each consumer.
+
+use axum::{
+    Form,
+    extract::{Query, State},
+    http::Method,
+};
+use maud::{Markup, html};
+use tokio_postgres::Row;
+
+use crate::{
+    actions::act,
+    causes::causes,
+    database::{Filter, Session},
+    layout::{Console, Fields, Page, address, cell, grouped, head, number, page, time},
+    pause::{banners, switch},
+    queries::{BLOCKED, OWNERS},
+    rates::{Numbers, Rates},
+    table::{LISTS, list},
+};
+
+/// A large number. It has the colour of a status and a link to its list, unless it is zero.
+fn total(number: i64, noun: &str, status: &str, href: &str) -> Markup {
+    let text = html! { strong { (grouped(number)) } " " (noun) };
+    html! {
+        @if number > 0 { li.(status) { a href=(href) { (text) } } } @else { li { (text) } }
+    }
+}
+
+fn rate(rates: Option<&Numbers>, name: &str) -> Markup {
+    html! {
+        @match rates {
+            Some(rates) => (grouped(rates.get(name).map_or(0, |it| it.round() as i64))),
+            None => span.none title="The next refresh has the rate." { "…" },
+        }
+    }
+}
+
+fn totals(owners: &[Row], blocked: &[Row], rates: Option<&Numbers>) -> Markup {
+    let sum = |rows: &[Row], column: &str| -> i64 {
+        rows.iter().map(|row| row.get::<_, i64>(column)).sum()
+    };
+    let unfailed = ["ready", "leased", "overdue", "waiting"].map(|it| sum(owners, it));
+    let backlog = unfailed.iter().sum::<i64>() - sum(blocked, "waiting");
+    let (dead, contexts) = (sum(owners, "dead"), sum(blocked, "contexts"));
+    let noun = |number, noun| format!("{noun}{}", if number == 1 { "" } else { "s" });
+    html! {
+        ul.totals {
+            (total(dead, &noun(dead, "dead letter"), "dead", &list("dead", "", "")))
+            (total(contexts, &noun(contexts, "blocked context"), "waiting", &list("waiting", "", "")))
+            (total(backlog, "in the backlog", "ready", &list("", "", "")))
+            li { strong { (rate(rates, "claims")) } " new claims a minute" }
+            li { strong { (rate(rates, "taken")) } " dequeued a minute" }
+        }
+    }
+}
+
+fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
+    let mut right = LISTS.map(|(_, title)| title).to_vec();
+    right.push("Oldest wait");
+    right.extend(rates.has_owners.then_some("Per minute"));
+    right.extend(session.may_act.then_some("Actions"));
+    html! {
+        table {
+            (head(&["Name"], &right))
+            @for row in owners {
+                @let (name, is_plain): (&str, bool) = (row.get("name"), row.get("is_plain"));
+                @let kind = if is_plain { "consumer" } else { "" };
+                @let since = ["waiting_since", "ready_since"].into_iter().filter_map(|it| row.get(it));
+                tr {
+                    th scope="row" {
+                        a href=(list("", kind, name)) { bdi { (name) } }
+                        @if row.get("is_paused") { " " span.badge.paused { "paused" } }
+                    }
+                    @for (status, label) in LISTS {
+                        (number(label, status, row.get(status), Some(list(status, kind, name))))
+                    }
+                    (cell("Oldest wait", time(since.min())))
+                    @if rates.has_owners { (cell("Per minute", rate(rates.owners.as_ref(), name))) }
+                    @if session.may_act { td.right { (switch(name, row.get("is_paused"))) } }
+                }
+            }
+        }
+    }
+}
+
+/// The filter only says what a button acts on.
+pub(crate) async fn overview(
+    State(database): Console,
+    method: Method,
+    Query(filter): Query<Filter>,
+    Form(form): Fields,
+) -> Page {
+    let session = database.open().await?;
+    let notice = act(&session, method, &form, &filter).await?;
+    let owners = session.query(OWNERS, &[]).await?;
+    let blocked = session.query(BLOCKED, &[]).await?;
+    let rates = database.rates(&session).await?;
+    let content = html! {
+        (address("/"))
+        h1.unseen { "Overview" }
+        (banners(&session, "").await?)
+        (totals(&owners, &blocked, rates.writes.as_ref()))
+        (causes(&session, &owners, &blocked).await?)
+        h2 { "Consumers" }
+        @if owners.is_empty() { p { "No consumer has used this inbox yet." } } @else {
+            (owner_table(&session, &owners, &rates))
+        }
+    };
+    Ok(page(Some(&session), "Overview", &notice, content))
+}

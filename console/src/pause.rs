@@ -1,0 +1,64 @@
+//! Paused consumers, and the buttons that pause and resume them.
+
+use maud::{Markup, html};
+
+use crate::{
+    database::{Filter, Session},
+    layout::{Page, describe, name, time},
+    log::Entry,
+    queries::PAUSED,
+    table::on_overview,
+};
+
+/// The button that pauses or resumes a consumer. Its name is in the URL, because a browser changes
+/// the line breaks in a field.
+pub(crate) fn switch(consumer: &str, is_paused: bool) -> Markup {
+    let (action, button) = match is_paused {
+        true => ("resume", "Resume"),
+        false => ("pause", "Pause"),
+    };
+    let filter = Filter {
+        name: consumer.to_owned(),
+        ..Filter::default()
+    };
+    html! {
+        form method="post" action=(on_overview(&filter)) {
+            button name=(action) value="consumer" aria-label={ (button) " " (consumer) } { (button) }
+        }
+    }
+}
+
+/// Says that this consumer is paused or, without a name, which ones are.
+pub(crate) async fn banners(session: &Session, consumer: &str) -> Page {
+    let rows = session.query(PAUSED, &[&consumer]).await?;
+    Ok(html! {
+        @for row in &rows {
+            div.banner.paused {
+                p {
+                    strong { (name(row, "consumer")) " has been paused" } " for " (time(row.get("paused_at")))
+                    ". It stores new messages, and processes none."
+                }
+                @if session.may_act { (switch(row.get("consumer"), true)) }
+            }
+        }
+    })
+}
+
+/// Pauses or resumes the consumer that the filter names, and returns what has happened.
+pub(crate) async fn set(session: &Session, action: &'static str, filter: &Filter) -> String {
+    let entry = Entry::new(session, action, filter, &[]);
+    // Unlike a lost retry, a pause that a crash has undone does harm.
+    let sql = format!("SELECT inbox_{action}($1), set_config('synchronous_commit', 'on', true)");
+    let name = &filter.name;
+    let result = session.query(&sql, &[name]).await;
+    let result = result.map(|rows| rows.iter().any(|row| row.get(0)));
+    entry.end(match (action, result) {
+        (_, Err(error)) => format!("Could not {action} {name}: {}", describe(&error)),
+        ("pause", Ok(true)) => format!(
+            "Paused {name}. Running handlers finish. Code that calls inbox_claim, inbox_receive or inbox_next goes on."
+        ),
+        ("pause", Ok(false)) => format!("{name} was already paused."),
+        (_, Ok(true)) => format!("Resumed {name}."),
+        (_, Ok(false)) => format!("{name} was not paused."),
+    })
+}
