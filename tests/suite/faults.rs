@@ -1,7 +1,7 @@
 //! Faults that earlier versions had. Each test goes through the steps that led to one of them, in
 //! real sessions, and says what its users saw.
 
-use std::thread;
+use std::{sync::mpsc, thread};
 
 use inbox_test_support::{
     Database,
@@ -9,7 +9,11 @@ use inbox_test_support::{
     retention::{claim, housekeep},
     wait_for,
 };
-use postgres::IsolationLevel::{ReadCommitted, RepeatableRead};
+use postgres::{
+    Config,
+    IsolationLevel::{ReadCommitted, RepeatableRead},
+    NoTls,
+};
 
 /// Returns a database with two sequences, and two sessions in it. In `s`, B comes after A. In `p`,
 /// the messages of type E are ordered by position. A session that waits for a lock for two seconds
@@ -275,4 +279,33 @@ fn a_new_declaration_needs_little_memory_for_each_instance() {
     session.run(r#"SELECT inbox_declare_sequence('s', '1 day', '[{"type": "A"}, {"type": "B"}]')"#);
     let growth: i64 = database.value("SELECT max(entry::bigint) - min(entry::bigint) FROM ledger");
     assert!(growth < 10_000_000, "{growth} bytes");
+}
+
+/// `inbox_receive(wait => false)` raised 57014. It queued for a row lock with a short `lock_timeout`.
+/// That takes two waits if another session is in the queue, and the second one clears the flag by which
+/// PostgreSQL tells a timeout from a cancel request. The window is too short to hit at will, so this
+/// reads from the server's log whether the call queues at all.
+#[test]
+fn a_call_that_must_not_wait_does_not_queue_for_a_row_lock() {
+    let (database, mut handler, _) = declared();
+    database.execute("SELECT inbox_sequence('s', 'busy')");
+    fail_with_retry(&mut handler, "A", "moved", "busy");
+    handler.begin(ReadCommitted);
+    handler.receive("process", &Message::new("A", "a", "busy"));
+
+    let (sender, log) = mpsc::channel();
+    let mut config: Config = database.dsn().parse().unwrap();
+    let mut caller = config
+        .options("-c log_lock_waits=on -c deadlock_timeout=1ms -c client_min_messages=log")
+        .notice_callback(move |it| sender.send(it.message().to_owned()).unwrap())
+        .connect(NoTls)
+        .unwrap();
+    // The second message needs the instance in which it has failed. On a busy machine, one wait can
+    // time out before it is logged.
+    for message in ["'B', 'b', 'busy'", "'A', 'moved', 'free'"].repeat(10) {
+        let receive = format!("SELECT decision FROM inbox_receive({message}, wait => false)");
+        let decision: String = caller.query_one(&receive, &[]).unwrap().get(0);
+        assert_eq!(decision, "in_flight", "{message}");
+        assert_eq!(log.try_recv().ok(), None, "{message}");
+    }
 }
