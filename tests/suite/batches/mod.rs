@@ -1,7 +1,7 @@
 //! A batch has the same results, and leaves the same state, as single calls in its order.
 //!
 //! Each round makes the single calls, rolls them back, and commits the batch. Between rounds,
-//! messages fail and operators step in. `BATCH_SEEDS=5000` runs longer.
+//! messages fail or are postponed, and operators step in or pause. `BATCH_SEEDS=5000` runs longer.
 
 mod calls;
 mod producer;
@@ -21,6 +21,9 @@ const ROUNDS: usize = 8;
 
 /// From this size on, the number of function calls tells set-based code from a loop.
 const LARGE: usize = 12;
+
+/// The size of a batch with a single context.
+const LONG: usize = 30;
 
 #[test]
 fn batches_of_the_extension_equal_single_calls() {
@@ -150,8 +153,42 @@ impl Inbox {
                 self.disturb(rng, producer);
             }
         }
+        if lap >= 3 && rng.bool() {
+            self.compare_long_run(rng, producer, usual);
+        }
         let problems = self.rows("SELECT inbox_check()");
         assert_eq!(problems, Ok(vec![]), "{}", self.log.join(";\n"));
+    }
+
+    /// Many messages of one context, after one that was skipped, is a dead letter or was postponed.
+    fn compare_long_run(&mut self, rng: &mut Rng, producer: &mut Producer, function: &'static str) {
+        let call = |function| Call {
+            function,
+            consumer: producer.consumer.name,
+            has_text: false,
+        };
+        let (take, call) = (call("take"), call(function));
+        let mut run = producer.new_context(rng, LONG);
+        let past = rng.u8(..5);
+        if past > 0 {
+            let first = run.remove(0);
+            let arguments = take.arguments(&first);
+            self.logged(match past {
+                1 => format!("SELECT inbox_postpone({arguments}, delay => '0')"),
+                _ => format!("SELECT inbox_record_failure({arguments}, max_attempts => 1)"),
+            })
+            .unwrap();
+            if past > 3 {
+                let id = first.id;
+                self.logged(format!(
+                    "SELECT inbox_skip(id) FROM sequenced_message WHERE idempotence_id = '{id}'"
+                ))
+                .unwrap();
+            }
+        }
+        self.compare(&call, &run, "READ COMMITTED");
+        let polled = self.poll(producer);
+        self.compare(&take, &polled, "READ COMMITTED");
     }
 
     /// Returns whether the batch was set-based: no function ran once for each message.
@@ -264,7 +301,10 @@ impl Inbox {
         let operation = rng
             .choice(["retry", "force", "skip", "fail_message"])
             .unwrap();
-        let sql = match rng.u8(..24) {
+        let delay = rng.choice(["0", "1 hour"]).unwrap();
+        let sql = match rng.u8(..32) {
+            24..28 => format!("inbox_postpone({arguments}, delay => '{delay}')"),
+            28..32 => format!("inbox_pause('{consumer}') OR inbox_resume('{consumer}')"),
             0..9 => format!("inbox_record_failure({arguments}, {policy})"),
             9..11 => format!("inbox_fail('{kind}', '{id}', {instance})"),
             11..17 => format!("inbox_{operation}(id) FROM {stored}"),

@@ -26,6 +26,7 @@ pub const CONSUMERS: &[Consumer] = &[
     consumer("keep_order", &["k1", "k2", "k2", "k2"]),
 ];
 
+/// The contexts of usual batches. One more is for `new_context`.
 const CONTEXTS: usize = 4;
 
 #[derive(Clone)]
@@ -46,7 +47,7 @@ pub struct Message {
 pub struct Producer {
     pub consumer: &'static Consumer,
     pub sent: Vec<Message>,
-    counts: [usize; CONTEXTS],
+    counts: [usize; CONTEXTS + 1],
     /// Messages that were overtaken, and come in a later batch.
     delayed: Vec<Message>,
 }
@@ -57,7 +58,7 @@ impl Producer {
         Self {
             consumer,
             sent: Vec::new(),
-            counts: [start; CONTEXTS],
+            counts: [start; CONTEXTS + 1],
             delayed: Vec::new(),
         }
     }
@@ -68,6 +69,11 @@ impl Producer {
         (0..count)
             .map(|_| self.next(rng.usize(..contexts), rng))
             .collect()
+    }
+
+    /// New messages in order, in a context that has had none.
+    pub fn new_context(&mut self, rng: &mut Rng, count: usize) -> Vec<Message> {
+        (0..count).map(|_| self.next(CONTEXTS, rng)).collect()
     }
 
     fn next(&mut self, context: usize, rng: &mut Rng) -> Message {
