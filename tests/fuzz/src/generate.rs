@@ -6,7 +6,7 @@
 use fastrand::Rng;
 
 use crate::{
-    history::{Call, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
+    history::{Call, Delay, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
     message::{CONTEXTS, Context, Delivery, FAMILIES, Message, NO_CONTEXT, Ordering},
 };
 
@@ -30,10 +30,12 @@ const RUSHES: usize = 3;
 const SOLO_CALLS: usize = 30;
 
 /// The functions and options that the inbox under test has.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub enum Api {
     /// Those of version 0.4.0, whose known faults show what the fuzzer can find.
     Old,
+    /// Those of version 0.5.0, which has the consumer protocol, but cannot pause or postpone.
+    Protocol,
     /// All.
     Current,
 }
@@ -64,6 +66,13 @@ const PROTOCOL: &[(usize, Action)] = &[
     (5, Generator::poll),
 ];
 
+/// The actions for an outage.
+const OUTAGE: &[(usize, Action)] = &[
+    (4, Generator::postpone),
+    (2, |_, message| Call::Pause(message.owner)),
+    (2, |_, message| Call::Resume(message.owner)),
+];
+
 struct Generator {
     rng: Rng,
     api: Api,
@@ -74,6 +83,8 @@ struct Generator {
     mixes_contexts: bool,
     /// Whether streams also get messages without a context. Only the protocol knows these as the same ones.
     omits_contexts: bool,
+    /// Whether most messages are new when they are taken. Only these reach the extension's compiled code.
+    takes_new: bool,
     days_left: u8,
 }
 
@@ -82,7 +93,8 @@ pub fn history(seed: u64, sessions: usize, api: Api) -> History {
     let mut rng = Rng::with_seed(seed);
     let mut generator = Generator {
         mixes_contexts: rng.bool(),
-        omits_contexts: api == Api::Current && rng.u8(..5) == 0,
+        omits_contexts: api >= Api::Protocol && rng.u8(..5) == 0,
+        takes_new: api >= Api::Protocol && rng.u8(..4) == 0,
         rng,
         api,
         messages: Vec::new(),
@@ -121,7 +133,7 @@ impl Generator {
     fn choose_messages(&mut self, counts: &[usize]) {
         let has_option = |it: &Message| it.keeps_order() || it.starts_anywhere();
         let mut families = [FAMILIES, &FAMILIES[..1]].concat();
-        families.retain(|family| self.api == Api::Current || !family.iter().any(has_option));
+        families.retain(|family| self.api >= Api::Protocol || !family.iter().any(has_option));
         self.messages = self.pick(&families).iter().collect();
         // Without the first messages of a sequence, all others only wait.
         if self.rng.bool() {
@@ -132,10 +144,15 @@ impl Generator {
     }
 
     fn choose_actions(&mut self) {
-        let has_protocol = self.api == Api::Current && !self.one_in(4);
+        let has_protocol = self.api >= Api::Protocol && !self.one_in(4);
         let protocol = if has_protocol { PROTOCOL } else { &[] };
+        let has_outage = has_protocol && self.api == Api::Current && self.rng.bool();
+        let outage = if has_outage { OUTAGE } else { &[] };
         self.actions = vec![protocol.first().unwrap_or(&ACTIONS[0]).1; 2];
-        for (actions, left_out) in [(ACTIONS, 2), (protocol, 4)] {
+        if self.takes_new {
+            self.actions.extend([PROTOCOL[0].1; 16]);
+        }
+        for (actions, left_out) in [(ACTIONS, 2), (protocol, 4), (outage, 5)] {
             for &(weight, action) in actions {
                 if !self.one_in(left_out) {
                     self.actions.extend(vec![action; weight]);
@@ -157,6 +174,8 @@ impl Generator {
         }
         if self.one_in(3) {
             self.add_handler(history);
+        } else if self.api >= Api::Protocol && self.messages[0].ordering == Ordering::Arrival {
+            self.add_put_beside_handler(history);
         }
         for _ in 0..SOLO_CALLS {
             let call = match self.rng.u8(..100) {
@@ -166,15 +185,61 @@ impl Generator {
                     Call::Housekeeping
                 }
                 6..10 => self.call_outside_transaction(),
-                10 if self.api == Api::Current && self.one_in(3) => Call::Reset,
+                10 if self.api >= Api::Protocol && self.one_in(3) => Call::Reset,
                 11..16 => {
                     self.add_handler(history);
+                    self.call()
+                }
+                16 if self.api == Api::Current => {
+                    let message = self.pick(&self.messages.clone());
+                    let conflict = Call::RecordFailure(self.delivery(message), Retry::Transient);
+                    history.extend(vec![(0, Step::Call(conflict)); self.rng.usize(4..=6)]);
+                    self.call()
+                }
+                17 if self.api == Api::Current => {
+                    self.add_crashes(history);
                     self.call()
                 }
                 _ => self.call(),
             };
             history.push((0, Step::Call(call)));
         }
+    }
+
+    /// Polls whose workers never come back.
+    fn add_crashes(&mut self, history: &mut History) {
+        let poll = Call::Poll(Poll {
+            owner: self.messages[0].owner,
+            max_messages: 100,
+            expires: true,
+            max_attempts: self.pick(&[2, 10]),
+            context: None,
+        });
+        history.extend(vec![(0, Step::Call(poll)); self.rng.usize(2..=4)]);
+    }
+
+    /// A message is put while the handler of its context runs, and the next one comes from the broker.
+    fn add_put_beside_handler(&mut self, history: &mut History) {
+        let [first, second, third] = [0, 1, 2].map(|it| (self.messages[it], CONTEXTS[0]));
+        let via = match self.omits_contexts {
+            true => Via::Take,
+            false => self.pick(&[Via::Take, Via::Receive(Wait::Yes)]),
+        };
+        let next = self.pick(&[
+            Call::Deliver(third, via),
+            Call::DeliverBatch([third; 3], via),
+        ]);
+        history.extend([
+            (0, Step::Call(Call::Deliver(first, Via::Put))),
+            (1, Step::Begin(READ_COMMITTED)),
+            (1, Step::Call(Call::Deliver(first, Via::Take))),
+            (0, Step::Call(Call::Deliver(second, Via::Put))),
+            (1, self.pick(&[Step::Commit, Step::Commit, Step::Rollback])),
+        ]);
+        for _ in 0..self.pick(&[0, 0, 1, 2]) {
+            history.push((0, Step::Call(self.call())));
+        }
+        history.push((0, Step::Call(next)));
     }
 
     /// A transaction that stays open while another session puts or polls.
@@ -202,8 +267,9 @@ impl Generator {
         for message in self.messages.clone() {
             let call = match self.rng.u8(..10) {
                 0..3 => continue,
+                3..8 if self.takes_new => continue,
                 3..5 => self.receive(message),
-                5 if self.api == Api::Current => self.deliver(message, Via::Put),
+                5 if self.api >= Api::Protocol => self.deliver(message, Via::Put),
                 _ => self.fail(message),
             };
             history.push((0, Step::Call(call)));
@@ -312,8 +378,8 @@ impl Generator {
     fn call_outside_transaction(&mut self) -> Call {
         let message = self.pick(&self.messages.clone());
         match (self.api, self.rng.u8(..4)) {
-            (Api::Current, 0) => Call::RunHousekeeping,
-            (Api::Current, 1) => Call::TakeWithoutDone(self.delivery(message)),
+            (Api::Protocol | Api::Current, 0) => Call::RunHousekeeping,
+            (Api::Protocol | Api::Current, 1) => Call::TakeWithoutDone(self.delivery(message)),
             _ => Call::Housekeeping,
         }
     }
@@ -337,7 +403,7 @@ impl Generator {
         };
         let has_batch = match via {
             Via::Claim(_) => message.is_plain(),
-            _ => self.api == Api::Current,
+            _ => self.api >= Api::Protocol,
         };
         if !has_batch || !self.one_in(4) {
             return Call::Deliver(self.delivery(message), via);
@@ -379,7 +445,7 @@ impl Generator {
             return self.record_failure(message);
         }
         let delivery = self.delivery(message);
-        if self.api == Api::Current && self.one_in(4) {
+        if self.api >= Api::Protocol && self.one_in(4) {
             return Call::FailAttempt(delivery, self.rng.bool());
         }
         match message.is_plain() || self.one_in(8) {
@@ -392,6 +458,11 @@ impl Generator {
         use Retry::{Later, Never, Now, Transient};
         let retry = self.pick(&[Now, Now, Later, Never, Transient]);
         Call::RecordFailure(self.delivery(message), retry)
+    }
+
+    fn postpone(&mut self, message: &'static Message) -> Call {
+        let delay = self.pick(&[Delay::None, Delay::None, Delay::Long]);
+        Call::Postpone(self.delivery(message), delay)
     }
 
     fn poll(&mut self, message: &'static Message) -> Call {
@@ -435,7 +506,7 @@ impl Generator {
     fn inspect(&mut self, message: &'static Message) -> Call {
         match self.rng.u8(..8) {
             0 => Call::Check,
-            1 if self.api == Api::Current => Call::Metrics,
+            1 if self.api >= Api::Protocol => Call::Metrics,
             2..5 if message.is_plain() => Call::Annotate(message),
             _ => Call::LookUp(message),
         }

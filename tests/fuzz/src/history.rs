@@ -31,6 +31,15 @@ pub enum Retry {
     Transient,
 }
 
+/// For how long a message is postponed.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Delay {
+    /// Not at all: it is given back.
+    None,
+    /// Until time passes.
+    Long,
+}
+
 /// The arguments of `inbox_poll`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Poll {
@@ -53,6 +62,8 @@ pub enum Call {
     Deliver(Delivery, Via),
     /// The same with the function for batches.
     DeliverBatch([Delivery; 3], Via),
+    /// A worker takes a message that it has just polled, and does not send the payload back.
+    TakePolled(Delivery),
     /// A consumer calls `inbox_take` in autocommit mode, without `inbox_done`.
     TakeWithoutDone(Delivery),
     /// A consumer calls `inbox_fail`, and the inbox shall retry after so many days.
@@ -65,6 +76,12 @@ pub enum Call {
     FailStored(&'static Message, Option<u8>),
     /// A consumer calls `inbox_record_failure`.
     RecordFailure(Delivery, Retry),
+    /// A consumer calls `inbox_postpone`, without a delay or until time passes.
+    Postpone(Delivery, Delay),
+    /// An operator pauses a consumer.
+    Pause(&'static str),
+    /// An operator resumes it.
+    Resume(&'static str),
     /// A worker leases stored messages.
     Poll(Poll),
     /// A consumer asks for a stored message: of one instance or of any, for one owner or for all.
@@ -101,6 +118,8 @@ pub enum Call {
     Audit(Audit),
     /// The judge lists the position that each instance waits for.
     AuditPositions,
+    /// The judge lists the positions that have passed, and whether they count as processed.
+    AuditPassed,
 }
 
 impl Call {
@@ -108,7 +127,9 @@ impl Call {
     pub fn deliveries(&self) -> Vec<Delivery> {
         match *self {
             Self::Deliver(it, _)
+            | Self::TakePolled(it)
             | Self::TakeWithoutDone(it)
+            | Self::Postpone(it, _)
             | Self::Fail(it, _)
             | Self::ClaimAndFail(it, _)
             | Self::FailAttempt(it, _)
@@ -118,11 +139,22 @@ impl Call {
         }
     }
 
+    /// The messages that the call passes to the inbox or names.
+    pub fn messages(&self) -> Vec<&'static Message> {
+        match *self {
+            Self::FailStored(it, _)
+            | Self::Operate(_, it)
+            | Self::Release(it)
+            | Self::Annotate(it) => vec![it],
+            _ => self.deliveries().into_iter().map(|it| it.0).collect(),
+        }
+    }
+
     /// The function of a delivery.
     pub fn via(&self) -> Option<Via> {
         match *self {
             Self::Deliver(_, via) | Self::DeliverBatch(_, via) => Some(via),
-            Self::TakeWithoutDone(_) => Some(Via::Take),
+            Self::TakePolled(_) | Self::TakeWithoutDone(_) => Some(Via::Take),
             _ => None,
         }
     }
@@ -130,7 +162,10 @@ impl Call {
     /// Whether it calls a function of the consumer protocol.
     pub fn is_protocol(&self) -> bool {
         matches!(self.via(), Some(Via::Take | Via::Put))
-            || matches!(self, Self::RecordFailure(..) | Self::Poll(_))
+            || matches!(
+                self,
+                Self::RecordFailure(..) | Self::Postpone(..) | Self::Poll(_)
+            )
     }
 
     /// Whether it may expire or delete instances.

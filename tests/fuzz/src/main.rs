@@ -32,17 +32,24 @@ struct Arguments {
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
     let histories = arguments.histories.unwrap_or(u64::MAX);
+    let is_extension = arguments.install.as_os_str() == "extension";
     let summary = fuzz(&Options {
         seeds: arguments.seed..arguments.seed.saturating_add(histories),
         keep_going: arguments.keep_going,
         duration: Duration::from_secs(arguments.seconds),
-        install: Some(arguments.install).filter(|file| file.as_os_str() != "extension"),
+        install: (!is_extension).then_some(arguments.install),
         dsn: arguments.dsn,
     })?;
     println!(
         "{} histories with {} steps",
         summary.histories, summary.steps
     );
+    if is_extension {
+        println!(
+            "{} takes were compiled, {} ran in SQL",
+            summary.compiled_takes, summary.forwarded_takes
+        );
+    }
     for violation in summary.violations.values() {
         println!("{violation}");
     }

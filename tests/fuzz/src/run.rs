@@ -56,6 +56,10 @@ pub struct Summary {
     pub histories: usize,
     /// How many steps they had.
     pub steps: usize,
+    /// With the extension: how many calls of `inbox_take` its library has answered.
+    pub compiled_takes: i64,
+    /// How many it has left to SQL.
+    pub forwarded_takes: i64,
     /// For each broken guarantee, a shortened history as SQL.
     pub violations: BTreeMap<String, String>,
 }
@@ -78,11 +82,16 @@ pub fn fuzz(options: &Options) -> Result<Summary> {
 /// Runs given histories, and returns the guarantee that each one breaks.
 pub fn replay(file: Option<PathBuf>, histories: &[History]) -> Result<Vec<Option<String>>> {
     on_server(None, async |config| {
-        install(file, &config).await?;
+        let api = install(file, &config).await?;
         let mut world = World::open(copy_database(&config, 0).await?, SESSIONS).await?;
         let mut rules = Vec::new();
         for history in histories {
-            rules.push(examine(&mut world, history).await?.err().map(|it| it.rule));
+            rules.push(
+                examine(&mut world, history, api)
+                    .await?
+                    .err()
+                    .map(|it| it.rule),
+            );
         }
         Ok(rules)
     })
@@ -99,7 +108,8 @@ fn on_server<T>(dsn: Option<String>, work: impl AsyncFnOnce(Config) -> Result<T>
     let mut config: Config = dsn.parse()?;
     // Housekeeping must give up before the server looks for deadlocks. See setup.sql.
     config.options(
-        "-c sequential_inbox.rotation_lock_timeout=5ms -c plan_cache_mode=force_generic_plan",
+        "-c sequential_inbox.rotation_lock_timeout=5ms -c plan_cache_mode=force_generic_plan \
+         -c track_functions=all",
     );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -163,14 +173,20 @@ async fn install(file: Option<PathBuf>, config: &Config) -> Result<Api> {
         .batch_execute(include_str!("setup.sql"))
         .await
         .context("running setup.sql")?;
-    let is_old = database
-        .query_one("SELECT to_regprocedure('inbox_done()') IS NULL", &[])
-        .await?;
-    Ok(if is_old.get(0) {
-        Api::Old
-    } else {
-        Api::Current
-    })
+    let has = async |function: &str| {
+        let query = "SELECT FROM pg_proc WHERE proname = $1";
+        database
+            .query(query, &[&function])
+            .await
+            .map(|rows| !rows.is_empty())
+    };
+    Ok(
+        match (has("inbox_done").await?, has("inbox_pause").await?) {
+            (false, _) => Api::Old,
+            (true, false) => Api::Protocol,
+            (true, true) => Api::Current,
+        },
+    )
 }
 
 async fn copy_database(config: &Config, number: u64) -> Result<Config> {
@@ -202,7 +218,7 @@ impl Search {
         for count in 1.. {
             let Some(seed) = self.next_seed() else { break };
             let history = generate::history(seed, SESSIONS, self.api);
-            let verdict = examine(&mut world, &history).await?;
+            let verdict = examine(&mut world, &history, self.api).await?;
             self.summary.borrow_mut().steps += world.lines().len();
             if let Err(violation) = verdict
                 && !self
@@ -212,7 +228,9 @@ impl Search {
                     .contains_key(&violation.rule)
             {
                 self.note(seed, &violation.rule, &report(&world, &violation));
-                if let Some(shortest) = shrink(&mut world, history, &violation.rule).await? {
+                if let Some(shortest) =
+                    shrink(&mut world, history, self.api, &violation.rule).await?
+                {
                     self.note(seed, &violation.rule, &shortest);
                 }
             }
@@ -220,6 +238,10 @@ impl Search {
                 world.vacuum().await?;
             }
         }
+        let (compiled, forwarded) = world.takes().await?;
+        let mut summary = self.summary.borrow_mut();
+        summary.compiled_takes += compiled;
+        summary.forwarded_takes += forwarded;
         Ok(())
     }
 
@@ -230,11 +252,11 @@ impl Search {
 }
 
 /// Runs a history to its end, and judges it.
-async fn examine(world: &mut World, history: &History) -> Result<Result<(), Violation>> {
+async fn examine(world: &mut World, history: &History, api: Api) -> Result<Result<(), Violation>> {
     world.reset().await?;
     world.run(history).await?;
     let mut contradictions = world.check().await?;
-    finish(world).await?;
+    finish(world, api).await?;
     contradictions.extend(world.check().await?);
     if let Some(details) = contradictions.pop() {
         return Ok(Err(Violation {
@@ -246,7 +268,12 @@ async fn examine(world: &mut World, history: &History) -> Result<Result<(), Viol
 }
 
 /// Removes steps as long as the same guarantee is still broken. Returns the last report.
-async fn shrink(world: &mut World, mut history: History, rule: &str) -> Result<Option<String>> {
+async fn shrink(
+    world: &mut World,
+    mut history: History,
+    api: Api,
+    rule: &str,
+) -> Result<Option<String>> {
     let mut shortest = None;
     let mut size = history.len() / 2;
     while size > 0 {
@@ -255,7 +282,7 @@ async fn shrink(world: &mut World, mut history: History, rule: &str) -> Result<O
         while start < history.len() {
             let mut shorter = history.clone();
             shorter.drain(start..history.len().min(start + size));
-            match examine(world, &shorter).await? {
+            match examine(world, &shorter, api).await? {
                 Err(violation) if violation.rule == rule => {
                     shortest = Some(report(world, &violation));
                     history = shorter;

@@ -25,6 +25,21 @@ BEGIN
     RETURN answer;
 END $$;
 
+-- Notes for fuzz.outcome() that this statement has replaced a rejected or invalid dead letter, and in which context.
+CREATE FUNCTION fuzz.note_yield() RETURNS trigger
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NEW.rejected IS NOT TRUE AND to_jsonb(NEW) ->> 'invalid' IS NULL
+        AND (to_jsonb(OLD) ->> 'rejected_because' <> 'instance_ended' OR to_jsonb(OLD) ->> 'invalid' IS NOT NULL)
+    THEN
+        PERFORM set_config('fuzz.' || OLD.idempotence_id, statement_timestamp() || 'yielded:' || coalesce(
+            (SELECT i.context_id FROM public.sequence_instance i WHERE i.id = NEW.sequence_instance_id), '-'), true);
+    END IF;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER note_yield AFTER UPDATE OR DELETE ON sequenced_message
+FOR EACH ROW WHEN (OLD.state = 'FAILED' AND OLD.next_attempt_at IS NULL) EXECUTE FUNCTION fuzz.note_yield();
+
 -- Some answers do not tell a duplicate from a stored message. This adds a word if this transaction has written the message's record.
 CREATE FUNCTION fuzz.outcome(answer anyelement, type text, key text) RETURNS text
 LANGUAGE plpgsql AS $$
@@ -34,7 +49,8 @@ BEGIN
             WHEN m.state::text = 'INCOMING' THEN 'incoming' ELSE 'stored' END
         FROM sequenced_message m
         WHERE m.message_type = type AND m.idempotence_id = key AND m.state <> 'SKIPPED'
-          AND pg_xact_status(m.xmin::text::xid8) = 'in progress'));
+          AND pg_xact_status(m.xmin::text::xid8) = 'in progress'),
+        nullif(split_part(current_setting('fuzz.' || key, true), statement_timestamp()::text, 2), ''));
 END $$;
 
 CREATE FUNCTION fuzz.outcomes(answers anyarray, types text[], keys text[]) RETURNS SETOF text
@@ -48,7 +64,8 @@ END $$;
 -- Dead letters with a substitute id are second copies of a message, which the judge has already seen. They stay where they are.
 CREATE VIEW fuzz.unfinished (id, it) AS
 SELECT m.id, concat_ws(' ', m.message_type, m.idempotence_id, coalesce(i.context_id, '-'),
-    CASE WHEN m.next_attempt_at <= now() THEN 'READY' ELSE m.state END)
+    CASE WHEN m.next_attempt_at <= now() OR m.state = 'FAILED' AND (to_jsonb(m) ->> 'leased_until')::timestamptz > now()
+        THEN 'READY' ELSE m.state END)
 FROM sequenced_message m LEFT JOIN sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED' AND m.idempotence_id NOT LIKE 'invalid:%';
 

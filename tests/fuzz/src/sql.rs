@@ -1,13 +1,16 @@
 //! The SQL of steps and calls.
 
 use crate::{
-    history::{Call, Poll, Retry, Step, Via, Wait},
+    history::{Call, Delay, Poll, Retry, Step, Via, Wait},
     message::{Delivery, Message, NO_CONTEXT},
 };
 
 const UNFINISHED: &str = "SELECT coalesce(string_agg(it, ', '), '') FROM fuzz.unfinished";
 
 const NEXT_POSITIONS: &str = "SELECT concat_ws(' ', name, context_id, next_position) FROM sequence_instance WHERE next_position > 0";
+
+const PASSED_POSITIONS: &str = "SELECT concat_ws(' ', name, context_id, p, CASE WHEN p <@ skipped_positions THEN 'skipped' ELSE 'processed' END) \
+    FROM sequence_instance, generate_series(1, next_position - 1) AS p";
 
 impl Step {
     /// The SQL of the step, as a person would type it in psql.
@@ -32,6 +35,10 @@ impl Call {
         match *self {
             Self::Deliver(delivery, via) => deliver(delivery, via),
             Self::DeliverBatch(batch, via) => deliver_batch(batch, via),
+            Self::TakePolled(it) => {
+                let arguments = arguments(it).replace(&format!(" '{}', type", it.0.id), " type");
+                outcome(&format!("fuzz.done(inbox_take({arguments}))"), it)
+            }
             Self::TakeWithoutDone(it) => outcome(&format!("inbox_take({})", arguments(it)), it),
             Self::Fail(it, retry) => outcome(&fail(it, retry), it),
             Self::ClaimAndFail(it, retry) => {
@@ -43,6 +50,12 @@ impl Call {
             }
             Self::FailAttempt(it, retries) => outcome(&fail_attempt(it, retries), it),
             Self::RecordFailure(it, retry) => outcome(&record_failure(it, retry), it),
+            Self::Postpone(it, delay) => {
+                let delay = if delay == Delay::None { "0" } else { "1 hour" };
+                outcome(&format!("inbox_postpone({}, delay => '{delay}')", arguments(it)), it)
+            }
+            Self::Pause(owner) => format!("SELECT inbox_pause('{owner}')"),
+            Self::Resume(owner) => format!("SELECT inbox_resume('{owner}')"),
             Self::Poll(arguments) => poll(arguments),
             Self::FailStored(message, retry) => {
                 let retry = interval(retry);
@@ -88,12 +101,13 @@ impl Call {
             Self::Declare(sequence, variant) => {
                 format!("SELECT fuzz.declare('{sequence}', '{variant}')")
             }
-            Self::Housekeeping => "SELECT rotated FROM inbox_housekeeping()".to_owned(),
+            Self::Housekeeping => "SELECT concat_ws(' ', CASE WHEN expired > 0 THEN 'expired' END, rotated::text) FROM inbox_housekeeping()".to_owned(),
             Self::PassTime(days) => format!("SELECT fuzz.pass_time({days})"),
             Self::RunHousekeeping => "CALL inbox_run_housekeeping('20 ms')".to_owned(),
             Self::Metrics => "SELECT count(*) = 0 FROM inbox_metrics()".to_owned(),
             Self::Reset => "SELECT inbox_reset()".to_owned(),
             Self::Audit(_) => UNFINISHED.to_owned(),
+            Self::AuditPassed => PASSED_POSITIONS.to_owned(),
             Self::AuditPositions => NEXT_POSITIONS.to_owned(),
         }
     }

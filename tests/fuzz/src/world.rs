@@ -1,6 +1,7 @@
 //! A database with an inbox, and the sessions that work on it, one step after the other.
 
 use std::{
+    collections::HashMap,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -55,6 +56,8 @@ pub struct Line {
     pub has_waited: bool,
     /// How it ended.
     pub end: End,
+    /// How many lines there were then. It may have seen the effects of each of them.
+    pub ended_after: usize,
 }
 
 /// How a statement ended.
@@ -72,20 +75,32 @@ pub enum End {
         code: String,
         /// The message.
         message: String,
-        /// Whether a transaction had called the inbox more than once, so that a deadlock is its
-        /// own fault.
-        may_deadlock: bool,
+        /// For a deadlock: the transactions that waited for each other.
+        cycle: Vec<Party>,
     },
 }
 
+/// A transaction in a deadlock.
+#[derive(Debug, Clone, Default)]
+pub struct Party {
+    /// Its calls. For a session that repeats calls: those of which it made one.
+    pub calls: Vec<Call>,
+    /// Whether each call has its own transaction.
+    pub repeats: bool,
+}
+
 impl End {
-    fn from_error(error: &tokio_postgres::Error, may_deadlock: bool) -> Self {
+    fn from_error(error: &tokio_postgres::Error, parties: &HashMap<String, Party>) -> Self {
+        // The detail has a line "Process 1 waits for …; blocked by process 2." for each of them.
+        let detail = error.as_db_error().and_then(|it| it.detail());
+        let party = |line: &str| parties.get(line.strip_prefix("Process ")?.split(' ').next()?);
+        let cycle = detail.unwrap_or_default().lines().filter_map(party);
         Self::Error {
             code: error.code().map_or("", |code| code.code()).to_owned(),
             message: error
                 .as_db_error()
                 .map_or(error.to_string(), |it| it.message().to_owned()),
-            may_deadlock,
+            cycle: cycle.cloned().collect(),
         }
     }
 }
@@ -118,12 +133,17 @@ impl Answer {
         self.transaction == other.transaction || other.committed_at <= self.at
     }
 
+    /// Whether the other call was in the same transaction, or is part of this call's snapshot.
+    pub fn sees(&self, other: &Self) -> bool {
+        self.transaction == other.transaction
+            || other.transaction < self.next_transaction
+                && !self.running.contains(&other.transaction)
+    }
+
     /// Whether the other transaction's effects were visible when the inbox was called.
     pub fn comes_after(&self, other: &Self) -> bool {
-        if self.transaction == other.transaction {
-            true
-        } else if self.level == READ_COMMITTED {
-            other.transaction < self.next_transaction && !self.running.contains(&other.transaction)
+        if self.transaction == other.transaction || self.level == READ_COMMITTED {
+            self.sees(other)
         } else {
             // The snapshot is older than the call. But at these levels, no call begins while another session commits.
             other.committed_at <= self.called_at
@@ -149,6 +169,8 @@ pub struct World {
     observer: Client,
     sessions: Vec<Session>,
     lines: Vec<Line>,
+    /// The newest transaction of each process that has called the inbox.
+    parties: HashMap<String, Party>,
 }
 
 /// Opens a session.
@@ -170,12 +192,6 @@ impl Session {
             transaction: None,
             calls: Vec::new(),
         })
-    }
-
-    /// Whether the transaction may deadlock with another one. A single call must not.
-    fn has_called_twice(&self) -> bool {
-        let is_double = |call: &Call| matches!(call, Call::ClaimAndFail(..));
-        self.calls.len() > 1 || self.calls.iter().any(is_double)
     }
 
     fn has_declared(&self) -> bool {
@@ -231,6 +247,7 @@ impl World {
             observer,
             sessions: Vec::new(),
             lines: Vec::new(),
+            parties: HashMap::new(),
         };
         for _ in 0..sessions {
             world.sessions.push(Session::open(&world.config).await?);
@@ -241,6 +258,7 @@ impl World {
     /// Empties the inbox and the list of steps.
     pub async fn reset(&mut self) -> Result<()> {
         self.lines.clear();
+        self.parties.clear();
         self.observer.batch_execute("SELECT fuzz.reset()").await?;
         Ok(())
     }
@@ -274,6 +292,15 @@ impl World {
             }
         };
         Ok(rows.iter().map(answer).collect())
+    }
+
+    /// How many calls of `inbox_take` the extension's library has answered, and how many SQL has.
+    pub async fn takes(&self) -> Result<(i64, i64)> {
+        let row = self
+            .observer
+            .query_one(include_str!("../../support/takes.sql"), &[])
+            .await?;
+        Ok((row.get(0), row.get(1)))
     }
 
     /// The contradictions in the stored state.
@@ -315,6 +342,15 @@ impl World {
     /// Makes the calls of all sessions at the same time.
     async fn repeat(&mut self, steps: History) -> Result<()> {
         let first = self.lines.len();
+        let ended_after = first + steps.len();
+        for (number, session) in self.sessions.iter().enumerate() {
+            let own = steps.iter().filter(|it| it.0 == number);
+            let party = Party {
+                calls: own.filter_map(|it| it.1.call()).collect(),
+                repeats: true,
+            };
+            self.parties.insert(session.pid.clone(), party);
+        }
         self.lines
             .extend(steps.into_iter().map(|(session, step)| Line {
                 session,
@@ -322,6 +358,7 @@ impl World {
                 level: READ_COMMITTED,
                 has_waited: false,
                 end: End::Answer(String::new()),
+                ended_after,
             }));
         let mut running = Vec::new();
         for (number, session) in self.sessions.iter().enumerate() {
@@ -363,7 +400,7 @@ impl World {
             if let Err(error) = end? {
                 let client = &self.sessions[session].client;
                 let line = first_column(client.simple_query("SHOW fuzz.line").await?);
-                self.lines[line.parse::<usize>()?].end = End::from_error(&error, false);
+                self.lines[line.parse::<usize>()?].end = End::from_error(&error, &self.parties);
             }
         }
         Ok(())
@@ -405,21 +442,29 @@ impl World {
             level,
             has_waited: false,
             end: End::Killed,
+            ended_after: self.lines.len() + 1,
         });
         if step == Step::Kill {
             self.kill(session).await?;
         } else {
-            self.sessions[session].start(self.lines.len() - 1, &step);
+            let session = &mut self.sessions[session];
+            session.start(self.lines.len() - 1, &step);
+            if step.call().is_some() {
+                let party = Party {
+                    calls: session.calls.clone(),
+                    repeats: false,
+                };
+                self.parties.insert(session.pid.clone(), party);
+            }
         }
         self.settle().await
     }
 
     async fn settle(&mut self) -> Result<()> {
         let start = Instant::now();
-        let may_deadlock = self.find(Session::has_called_twice).is_some();
         loop {
             for session in 0..self.sessions.len() {
-                self.look_at(session, may_deadlock).await?;
+                self.look_at(session).await?;
             }
             if self.find(|it| it.running.is_some()).is_none() {
                 return Ok(());
@@ -471,7 +516,7 @@ impl World {
     }
 
     /// Notes how a session's statement has ended, if it does so soon.
-    async fn look_at(&mut self, index: usize, may_deadlock: bool) -> Result<()> {
+    async fn look_at(&mut self, index: usize) -> Result<()> {
         let session = &mut self.sessions[index];
         let Some((line, statement)) = session.running.as_mut().filter(|_| !session.is_waiting)
         else {
@@ -485,9 +530,10 @@ impl World {
         if session.transaction.is_none() {
             session.calls.clear();
         }
+        self.lines[line].ended_after = self.lines.len();
         self.lines[line].end = match end? {
             Ok(answer) => End::Answer(answer),
-            Err(error) => End::from_error(&error, may_deadlock),
+            Err(error) => End::from_error(&error, &self.parties),
         };
         Ok(())
     }

@@ -7,9 +7,9 @@ use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
 use inbox_fuzz::{
     generate::{self, Api},
-    history::{Call, History, Step, Via, Wait},
+    history::{Call, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
     message::Message,
-    run::{Options, fuzz, replay},
+    run::{Options, Summary, fuzz, replay},
 };
 
 const INBOX_SQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/inbox.sql");
@@ -17,9 +17,13 @@ const INBOX_0_4_0: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../sql/released/inbox--0.4.0.sql"
 );
+const INBOX_0_5_0: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../sql/released/inbox--0.5.0.sql"
+);
 
-/// Runs the same histories on every machine, and returns those that break a guarantee.
-fn violations(install: Option<PathBuf>) -> String {
+/// Runs the same histories on every machine.
+fn short_run(install: Option<PathBuf>) -> Summary {
     let options = Options {
         seeds: 1..201,
         duration: Duration::MAX,
@@ -29,18 +33,27 @@ fn violations(install: Option<PathBuf>) -> String {
     };
     let summary = fuzz(&options).unwrap();
     assert!(summary.steps > 0);
-    summary.violations.into_values().collect()
+    summary
+}
+
+fn violations(summary: &Summary) -> String {
+    summary.violations.values().cloned().collect()
 }
 
 #[test]
 fn the_extension_keeps_its_guarantees() {
-    let violations = violations(None);
+    let summary = short_run(None);
+    let violations = violations(&summary);
     assert!(violations.is_empty(), "{violations}");
+    assert!(
+        summary.compiled_takes > 30 && summary.forwarded_takes > 30,
+        "{summary:?}"
+    );
 }
 
 #[test]
 fn inbox_sql_keeps_its_guarantees() {
-    let violations = violations(Some(INBOX_SQL.into()));
+    let violations = violations(&short_run(Some(INBOX_SQL.into())));
     assert!(violations.is_empty(), "{violations}");
 }
 
@@ -52,7 +65,7 @@ fn a_broken_guarantee_is_found() {
     let broken = folder.path().join("broken.sql");
     fs::write(&broken, inbox.replace("CURSOR WITH HOLD", "CURSOR")).unwrap();
 
-    let violations = violations(Some(broken));
+    let violations = violations(&short_run(Some(broken)));
     assert!(
         violations.contains("committed without inbox_done()"),
         "{violations}"
@@ -84,7 +97,7 @@ fn every_function_is_called() {
 #[test]
 fn every_function_for_messages_meets_every_message() {
     let statements = statements();
-    let for_all = "claim try_claim fail fail_attempt fail_message take take_batch put put_batch record_failure retry force skip lookup";
+    let for_all = "claim try_claim fail fail_attempt fail_message take take_batch put put_batch record_failure postpone retry force skip lookup";
     for message in Message::all() {
         let special = if message.is_plain() {
             "claim_batch release"
@@ -138,4 +151,72 @@ fn known_faults_are_recognized() {
         faults.map(|(rule, _)| Some(rule.to_owned()))
     );
     assert_eq!(broken_by(INBOX_SQL), [None, None, None, None]);
+}
+
+/// The same for six faults of 0.5.0.
+#[test]
+fn known_faults_of_the_protocol_are_recognized() {
+    let sent = |id| (Message::all().find(|it| it.id == id).unwrap(), "c1");
+    let call = |call| (0, Step::Call(call));
+    let put = |id| call(Call::Deliver(sent(id), Via::Put));
+    let fail = |id, retry| call(Call::RecordFailure(sent(id), retry));
+    let after_busy_put = |last| {
+        vec![
+            put("u1"),
+            (1, Step::Begin(READ_COMMITTED)),
+            (1, Step::Call(Call::Deliver(sent("u1"), Via::Take))),
+            put("u2"),
+            (1, Step::Commit),
+            call(last),
+        ]
+    };
+    let crash = call(Call::Poll(Poll {
+        owner: "u",
+        max_messages: 1,
+        expires: true,
+        max_attempts: 10,
+        context: None,
+    }));
+    let retry = |id| call(Call::Operate("inbox_retry", sent(id).0));
+    let overtakes = "overtakes a stored message";
+    let (rules, histories): (Vec<_>, Vec<History>) = [
+        (
+            overtakes,
+            after_busy_put(Call::Deliver(sent("u3"), Via::Take)),
+        ),
+        (
+            overtakes,
+            after_busy_put(Call::DeliverBatch([sent("u3"); 3], Via::Take)),
+        ),
+        (
+            overtakes,
+            after_busy_put(Call::Deliver(sent("u3"), Via::Receive(Wait::Yes))),
+        ),
+        (
+            overtakes,
+            vec![
+                fail("u1", Retry::Never),
+                put("u2"),
+                call(Call::Manage("inbox_close", "u", "c1")),
+                retry("u1"),
+                retry("u2"),
+                fail("u1", Retry::Never),
+            ],
+        ),
+        (
+            "not alone after a crash",
+            vec![put("u1"), crash, crash, crash],
+        ),
+        (
+            "conflicts never count",
+            vec![fail("u1", Retry::Transient); 6],
+        ),
+    ]
+    .into_iter()
+    .map(|(rule, history)| (Some(rule.to_owned()), history))
+    .unzip();
+    let broken_by = |file: &str| replay(Some(file.into()), &histories).unwrap();
+
+    assert_eq!(broken_by(INBOX_0_5_0), rules);
+    assert_eq!(broken_by(INBOX_SQL), vec![None; rules.len()]);
 }

@@ -42,6 +42,11 @@ impl Event<'_> {
         self.answer.result.split(' ').any(|it| it == word)
     }
 
+    /// Whether the delivery has replaced a rejected or invalid dead letter with its id.
+    pub fn replaces_copy(&self) -> bool {
+        self.answer.result.contains("yielded:")
+    }
+
     pub fn is_handled(&self) -> bool {
         matches!(self.fate, Fate::Accepted | Fate::HandedOut)
     }
@@ -109,10 +114,11 @@ impl Judge<'_> {
         let (word, record) = result.split_once(' ').unwrap_or((result, ""));
         // A batch can store a message and take it later, which leaves no record.
         let is_in_batch = matches!(call, Call::DeliverBatch(..)) && context != NO_CONTEXT;
+        let has_record = !record.is_empty() && !record.starts_with("yielded:");
         let is_new = match self.place(message) {
-            Place::Inbox(_) => false,
-            Place::Broker => !record.is_empty() || is_in_batch,
-            Place::Done(_) => !record.is_empty(),
+            Place::Inbox(_) => record.ends_with(&format!(" yielded:{context}")),
+            Place::Broker => has_record || is_in_batch,
+            Place::Done(_) => has_record,
         };
         Some(match (word, call.via()) {
             ("in_flight", _) => return None,
@@ -120,7 +126,11 @@ impl Judge<'_> {
             ("dead_letter", _) if record.is_empty() => Fate::Duplicate,
             ("true" | "retry" | "dead_letter", None) => Fate::Failed,
             ("true", Some(Via::Put)) | ("buffered" | "rejected", _) => Fate::Stored,
-            ("true", Some(Via::Take)) if self.is_stored(message) => Fate::HandedOut,
+            ("true", Some(Via::Take))
+                if self.is_stored(message) && !record.contains("yielded:") =>
+            {
+                Fate::HandedOut
+            }
             ("true" | "claimed" | "process", _) => Fate::Accepted,
             ("false", Some(Via::Take)) | ("ignored", _) if is_new => Fate::Stored,
             _ => Fate::Duplicate,

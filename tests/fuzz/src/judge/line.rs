@@ -2,8 +2,8 @@
 
 use super::{Event, Fate, Judge, Place, Verdict, require};
 use crate::{
-    history::{Call, Via},
-    message::{Delivery, Message, Ordering},
+    history::Call,
+    message::{Delivery, Message, NO_CONTEXT, Ordering},
     world::Answer,
 };
 
@@ -13,6 +13,8 @@ pub struct InLine<'a> {
     until: Option<&'a Answer>,
     /// Whether it may have been a dead letter when it left the line.
     was_dead: bool,
+    /// Whether the answer has left open that it is still rejected, and so holds back nobody.
+    may_be_rejected: bool,
 }
 
 impl InLine<'_> {
@@ -57,14 +59,8 @@ impl<'a> Judge<'a> {
                     Some(until) => (answer.ends_after(until), it.was_dead),
                     None => (false, self.may_be_dead(it.since.message)),
                 };
-                // With arrival ordering, a consumer must either put its messages or take them directly.
-                let mixes_both = message.ordering == Ordering::Arrival
-                    && it.since.says("incoming")
-                    && own.map_or(event.fate == Fate::Accepted, |own| {
-                        matches!(own.call.via(), Some(Via::Take | Via::Receive(_)))
-                    });
                 let may_pass = has_left
-                    || mixes_both
+                    || it.may_be_rejected
                     || !arrival.comes_after(it.since.answer)
                     || is_dead && self.skips_failures.contains(message.owner);
                 require(may_pass, "overtakes a stored message", || {
@@ -73,7 +69,7 @@ impl<'a> Judge<'a> {
             })
     }
 
-    fn may_be_dead(&self, message: &Message) -> bool {
+    pub(super) fn may_be_dead(&self, message: &Message) -> bool {
         self.due.get(message) == Some(&None) || self.leases.may_have_crashed(message)
     }
 
@@ -86,9 +82,19 @@ impl<'a> Judge<'a> {
 
     pub(super) fn note_line(&mut self, event: &Event<'a>) {
         let message = event.message;
-        if matches!(event.fate, Fate::Duplicate | Fate::Polled)
-            || matches!(event.call, Call::FailStored(..))
-        {
+        if matches!(event.fate, Fate::Duplicate | Fate::Polled) {
+            return;
+        }
+        if matches!(event.call, Call::FailStored(..)) {
+            // A rejected message gets a place if the sequence accepts it now.
+            if message.keeps_order() && !self.line.iter().any(|it| it.holds(message)) {
+                self.line.push(InLine {
+                    since: *event,
+                    until: None,
+                    was_dead: false,
+                    may_be_rejected: true,
+                });
+            }
             return;
         }
         let is_stored =
@@ -110,6 +116,7 @@ impl<'a> Judge<'a> {
                 since: *event,
                 until: None,
                 was_dead: false,
+                may_be_rejected: false,
             });
             // The "shorter" declaration lacks this type. A retry then rejects the message, which
             // loses its place, and the answer does not show that.
@@ -117,6 +124,46 @@ impl<'a> Judge<'a> {
                 self.end_line(&[message], event.answer);
             }
         }
+    }
+
+    /// With arrival ordering, a retried dead letter that held no place goes to the end of the line.
+    pub(super) fn note_retry(&mut self, message: &'static Message, call: Call, answer: &'a Answer) {
+        let Place::Inbox(context) = self.place(message) else {
+            return;
+        };
+        if message.ordering != Ordering::Arrival || context == NO_CONTEXT {
+            return;
+        }
+        let may_be_passed =
+            self.may_be_dead(message) && self.skips_failures.contains(message.owner);
+        let is_passed = self.due.get(message) == Some(&None)
+            && self.variants.get(message.owner) == Some(&"skip");
+        match self.line.iter_mut().find(|it| it.holds(message)) {
+            Some(_) if !may_be_passed => return,
+            Some(place) => {
+                (place.until, place.was_dead) = (Some(answer), true);
+                // If it may have kept its place, it may run before the others.
+                if !is_passed {
+                    self.excused.insert(message);
+                }
+            }
+            None => {
+                self.excused.remove(message);
+            }
+        }
+        let since = Event {
+            message,
+            context,
+            fate: Fate::Stored,
+            call,
+            answer,
+        };
+        self.line.push(InLine {
+            since,
+            until: None,
+            was_dead: false,
+            may_be_rejected: false,
+        });
     }
 
     /// The messages of an ended instance lose their places.

@@ -3,23 +3,27 @@
 //!
 //! Operators, declarations and the end of a retention allow exceptions.
 
+mod conflicts;
 mod event;
 mod leases;
 mod line;
 mod once;
 mod order;
+mod pauses;
 mod sessions;
 
 use std::collections::{HashMap, HashSet};
 
 use self::{
+    conflicts::Conflicts,
     event::{Event, Fate},
     leases::Leases,
     line::InLine,
     order::Stages,
+    pauses::Pauses,
 };
 use crate::{
-    history::{Audit, Call, READ_COMMITTED, Retry, Step},
+    history::{Audit, Call, Delay, READ_COMMITTED, Retry, Step, Via},
     message::{Context, Message, SEQUENCE_RETENTION, parse_delivery},
     world::{Answer, Line},
 };
@@ -64,6 +68,7 @@ pub fn judge(lines: &[Line], answers: &[Answer]) -> Verdict {
         let line = &lines[answer.line];
         if let Some(call) = line.step.call() {
             judge.hear(call, answer)?;
+            judge.pauses.judge_expiry(answer, lines)?;
             // An older snapshot does not show everything. Among repeated calls, it is open which one came first.
             if line.level == READ_COMMITTED && line.step == Step::Call(call) {
                 judge.judge_knowledge(call, answer)?;
@@ -95,6 +100,8 @@ struct Judge<'a> {
     handlers: HashMap<(&'static str, &'static str), &'a Answer>,
     stages: Stages,
     leases: Leases<'a>,
+    pauses: Pauses<'a>,
+    conflicts: Conflicts,
     /// Sequences that were declared with `on_failure => 'skip'`.
     skips_failures: HashSet<&'static str>,
     /// Sequences whose declaration has asked for no order.
@@ -114,6 +121,9 @@ impl<'a> Judge<'a> {
             self.judge_stored(&event)?;
             self.judge_order(&event)?;
             self.judge_line(&event)?;
+            self.pauses.judge(&event)?;
+            self.conflicts.hear(&event)?;
+            self.note_decline(&event);
             self.leases.hear(&event)?;
             self.note_stage(&event);
             self.note_line(&event);
@@ -124,6 +134,8 @@ impl<'a> Judge<'a> {
                 answer.result.clone()
             }),
             Call::Audit(audit) => self.judge_rest(audit, &answer.result),
+            Call::AuditPassed => self.judge_passed_position(&answer.result),
+            Call::Pause(_) | Call::Resume(_) => self.pauses.hear(call, answer),
             Call::AuditPositions => self.judge_next_position(&answer.result),
             _ => {
                 self.note_decision(call, answer);
@@ -140,6 +152,11 @@ impl<'a> Judge<'a> {
         matches!(self.place(message), Place::Inbox(_))
     }
 
+    fn is_due(&self, message: &Message) -> bool {
+        let day = self.due.get(message);
+        day.is_none_or(|day| day.is_some_and(|day| day <= self.today))
+    }
+
     fn is_excused(&self, message: &Message) -> bool {
         self.unordered.contains(message.owner) || self.excused.contains(message)
     }
@@ -149,7 +166,11 @@ impl<'a> Judge<'a> {
         for row in rest.split(", ").filter(|row| !row.is_empty()) {
             let may_wait = parse_delivery(row)
                 .is_some_and(|it| self.may_lack_predecessor(it) || self.may_be_behind(it));
-            let may_stay = row.ends_with("FAILED") || row.ends_with("WAITING") && may_wait;
+            // Only a sequence can reject a retry.
+            let is_retry = parse_delivery(row)
+                .is_some_and(|(it, _)| it.is_plain() && !self.may_be_dead(it) && self.is_due(it));
+            let may_stay =
+                row.ends_with("FAILED") && !is_retry || row.ends_with("WAITING") && may_wait;
             require(audit == Audit::Drained && may_stay, "left behind", || {
                 row.to_owned()
             })?;
@@ -178,11 +199,33 @@ impl<'a> Judge<'a> {
         let days = match event.call {
             _ if event.says("dead_letter") || event.says("rejected") => None,
             Call::Fail(_, days) | Call::ClaimAndFail(_, days) | Call::FailStored(_, days) => days,
-            Call::RecordFailure(_, Retry::Later) if event.fate == Fate::Failed => Some(1),
+            Call::RecordFailure(_, Retry::Later) | Call::Postpone(_, Delay::Long)
+                if event.fate == Fate::Failed =>
+            {
+                Some(1)
+            }
             _ => Some(0),
         };
         self.due
             .insert(message, days.map(|days| self.today + u32::from(days)));
+    }
+
+    /// A take that is declined because of a pause gives its lease back.
+    fn note_decline(&mut self, event: &Event) {
+        let Event {
+            message, answer, ..
+        } = *event;
+        if event.fate != Fate::Duplicate || event.call.via() != Some(Via::Take) {
+            return;
+        }
+        let is_its_own = self.place(message) == Place::Inbox(event.context);
+        if self.pauses.is_paused(message.owner, answer) && is_its_own {
+            self.leases.give_back(message, answer);
+        }
+        if self.pauses.may_be_paused(message.owner, answer) {
+            self.leases.clear(message.owner);
+            self.leases.forgive(message);
+        }
     }
 
     /// Notes which exceptions an operator, a declaration or time allows from now on.
@@ -191,8 +234,8 @@ impl<'a> Judge<'a> {
         match call {
             Call::Operate("inbox_force", message) if is_true => self.note_force(message),
             Call::Operate("inbox_retry", message) if is_true => {
-                self.due.remove(message);
-                self.leases.clear(message.owner);
+                self.note_retry(message, call, answer);
+                self.note_new_budget(message);
             }
             Call::Manage(function, sequence, context) if is_true => {
                 self.is_disturbed = true;
@@ -230,16 +273,24 @@ impl<'a> Judge<'a> {
 
     fn note_force(&mut self, message: &'static Message) {
         if self.is_stored(message) {
-            self.due.remove(message);
             self.excused.insert(message);
-            self.leases.clear(message.owner);
+            self.note_new_budget(message);
         }
+    }
+
+    fn note_new_budget(&mut self, message: &'static Message) {
+        self.due.remove(message);
+        self.leases.clear(message.owner);
+        self.leases.forgive(message);
+        self.conflicts.forgive(message);
     }
 
     /// After their retention, instances may expire or vanish. Those of arrival ordering keep their line.
     fn note_housekeeping(&mut self, answer: &'a Answer) {
         if self.today >= SEQUENCE_RETENTION {
-            let expiring: Vec<_> = Message::all().filter(|it| it.keeps_order()).collect();
+            let may_expire =
+                |it: &&Message| it.keeps_order() && !self.pauses.is_paused(it.owner, answer);
+            let expiring: Vec<_> = Message::all().filter(may_expire).collect();
             self.end_line(&expiring, answer);
             self.stages.delete_instances();
         }

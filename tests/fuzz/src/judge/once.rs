@@ -23,13 +23,23 @@ impl Judge<'_> {
             (Fate::HandedOut | Fate::Polled | Fate::Skipped, _) | (_, Call::FailStored(..)) => {
                 is_stored
             }
-            (Fate::Stored, call) if call.via() == Some(Via::Put) => !is_stored && !is_protected,
+            (Fate::Stored, call) if call.via() == Some(Via::Put) => {
+                (!is_stored || event.replaces_copy()) && !is_protected
+            }
             (Fate::Accepted | Fate::Stored | Fate::Failed, _) => !is_protected || gives_back,
             (Fate::Duplicate | Fate::Released, _) => true,
         };
         require(is_allowed, "taken again", details)?;
         if event.fate == Fate::Duplicate && is_settled {
             require(place != Place::Broker, "lost", details)?;
+            let is_rejected = last
+                .is_some_and(|it| it.says("rejected") && it.context != event.context)
+                && self.due.get(message) == Some(&None);
+            require(
+                !(is_rejected && event.call.is_protocol() && self.has_free_position(event)),
+                "dropped for a rejected copy",
+                details,
+            )?;
             // Only its instance knows that inbox_claim() made the claim.
             let has_instance =
                 matches!(place, Place::Done(day) if self.today < day + SEQUENCE_RETENTION);
@@ -55,12 +65,9 @@ impl Judge<'_> {
         } = *event;
         let details = || event.describe();
         let is_offer = matches!(event.call, Call::Next(..) | Call::Poll(_));
-        if is_offer || event.call.is_protocol() && event.has_turn() && self.is_stored(message) {
-            let is_due = self
-                .due
-                .get(message)
-                .is_none_or(|day| day.is_some_and(|day| day <= self.today));
-            require(is_due, "handed out too early", details)?;
+        let is_its_copy = self.is_stored(message) && !event.replaces_copy();
+        if is_offer || event.call.is_protocol() && event.has_turn() && is_its_copy {
+            require(self.is_due(message), "handed out too early", details)?;
             require(
                 self.place(message) == Place::Inbox(context),
                 "handed out in another context",
@@ -80,9 +87,9 @@ impl Judge<'_> {
                 "taken by the wrong consumer",
                 details,
             ),
-            Call::RecordFailure(_, Retry::Transient) if event.has_turn() => require(
+            Call::Postpone(..) if event.has_turn() => require(
                 event.says("retry"),
-                "dead letter after a lock timeout",
+                "dead letter after a postponement",
                 details,
             ),
             Call::RecordFailure(_, Retry::Never) => {

@@ -3,7 +3,10 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{Event, Fate, Judge, Verdict, is_unordered, require};
-use crate::message::{Context, Delivery, Message, Ordering, POSITIONS, SEQUENCE_RETENTION};
+use crate::{
+    history::Call,
+    message::{Context, Delivery, Message, Ordering, POSITIONS, SEQUENCE_RETENTION},
+};
 
 /// A stage of a sequence in a context. See [`Message::stage`].
 type Stage = (&'static str, Context, &'static str);
@@ -14,6 +17,12 @@ pub struct Stages {
     may_pass: HashSet<Stage>,
     /// Stages that must not hold back others, and since which day.
     passed: HashMap<Stage, u32>,
+    /// The contexts in which each message has reached the inbox.
+    sent: HashSet<Delivery>,
+    /// Stages of which a message was handled.
+    handled: HashSet<Stage>,
+    /// Those of them whose message was handled in its turn, in an instance that still exists.
+    in_turn: HashSet<Stage>,
     /// Stages of which a message may have become a dead letter.
     failed: HashSet<Stage>,
     /// The stored message that owns a position. What happens to its rival does not count.
@@ -39,6 +48,7 @@ impl Stages {
         self.end_instances();
         self.passed
             .retain(|(_, _, stage), _| !POSITIONS.contains(stage));
+        self.in_turn.clear();
         self.started.values_mut().for_each(|it| *it = false);
     }
 }
@@ -78,6 +88,15 @@ impl<'a> Judge<'a> {
         })
     }
 
+    /// Whether nothing can have taken or passed the position of this delivery.
+    pub(super) fn has_free_position(&self, event: &Event) -> bool {
+        let Event {
+            message, context, ..
+        } = *event;
+        let is_unopposed = |rival| !self.stages.sent.contains(&(rival, context));
+        event.is_ordered() && !self.is_disturbed && message.rival().is_some_and(is_unopposed)
+    }
+
     fn has_rival(&self, message: &Message) -> bool {
         message
             .rival()
@@ -89,18 +108,20 @@ impl<'a> Judge<'a> {
         let Event {
             message, answer, ..
         } = *event;
-        // With arrival ordering, consumers do not wait for each other.
-        let key = match event.is_ordered() && message.ordering != Ordering::Arrival {
-            true => (message.owner, event.context),
-            false => (message.kind, message.id),
-        };
-        let is_alone = self
-            .handlers
-            .insert(key, answer)
-            .is_none_or(|previous| answer.ends_after(previous));
-        require(is_alone, "handled at the same time", || {
-            format!("{}, beside another message of {key:?}", event.describe())
-        })
+        // With arrival ordering, new messages do not wait for each other.
+        let has_context = message.ordering != Ordering::Arrival || event.fate == Fate::HandedOut;
+        let context = (event.is_ordered() && has_context).then_some((message.owner, event.context));
+        context
+            .into_iter()
+            .chain([(message.kind, message.id)])
+            .try_for_each(|key| {
+                let previous = self.handlers.insert(key, answer);
+                require(
+                    previous.is_none_or(|it| answer.ends_after(it)),
+                    "handled at the same time",
+                    || format!("{}, beside another message of {key:?}", event.describe()),
+                )
+            })
     }
 
     /// With `startAnywhere`, the first message of a context passes all positions before its own.
@@ -130,9 +151,15 @@ impl<'a> Judge<'a> {
             _ => !self.is_excused(message) || !self.has_rival(message),
         };
         let is_recorded = self.unordered.contains(message.owner);
+        let is_in_turn = event.is_ordered() && !self.is_excused(message);
         let stages = &mut self.stages;
-        if matches!(event.fate, Fate::Failed | Fate::Polled) {
+        stages.sent.insert((message, event.context));
+        let is_postponed = matches!(event.call, Call::Postpone(..)) && event.says("retry");
+        if matches!(event.fate, Fate::Failed | Fate::Polled) && !is_postponed {
             stages.failed.insert(stage);
+        } else if event.is_handled() {
+            stages.handled.insert(stage);
+            stages.in_turn.extend(is_in_turn.then_some(stage));
         }
         if matches!(event.fate, Fate::Duplicate | Fate::Polled) {
             return;
@@ -164,6 +191,21 @@ impl<'a> Judge<'a> {
             .get(message.owner)
             .is_some_and(|it| is_unordered(it));
         !is_unordered && !message.after.iter().all(has_passed)
+    }
+
+    /// A position counts as processed only if it was. One that was handled in its turn does.
+    pub(super) fn judge_passed_position(&self, row: &str) -> Verdict {
+        let Some((place, state)) = row.rsplit_once(' ') else {
+            return Ok(());
+        };
+        let is_meant =
+            |(sequence, context, stage): &Stage| place == format!("{sequence} {context} {stage}");
+        let is_handled = self.stages.handled.iter().any(is_meant);
+        let is_right = match state {
+            "processed" => is_handled,
+            _ => !self.stages.in_turn.iter().any(is_meant),
+        };
+        require(is_right, "wrong record of a position", || row.to_owned())
     }
 
     /// Nobody sends a handled position again, so its successors would wait for ever.

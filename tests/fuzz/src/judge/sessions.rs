@@ -5,21 +5,22 @@ use std::collections::HashMap;
 use super::{Verdict, require};
 use crate::{
     history::{Call, READ_COMMITTED, Step, Via},
-    message::{Context, Message},
-    world::{End, Line},
+    message::{Context, Delivery, Message, SEQUENCE_RETENTION},
+    world::{End, Line, Party},
 };
 
 /// Only errors that the documentation tells users to expect may occur.
 pub fn judge_end(line: &Line, lines: &[Line]) -> Verdict {
     let step = &line.step;
+    let lines = &lines[..line.ended_after];
     match &line.end {
         End::Hung => require(false, "a session hangs", || step.sql()),
         End::Error {
             code,
             message,
-            may_deadlock,
+            cycle,
         } => require(
-            code == "40P01" && *may_deadlock || is_expected(code, line, lines),
+            code == "40P01" && may_deadlock(cycle) || is_expected(code, line, lines),
             &format!("unexpected error {code}"),
             || format!("{message}: {}", step.sql()),
         ),
@@ -35,8 +36,11 @@ pub fn judge_end(line: &Line, lines: &[Line]) -> Verdict {
 
 fn is_expected(code: &str, line: &Line, lines: &[Line]) -> bool {
     let step = &line.step;
-    // No message can block a consumer: inbox_record_failure() keeps what others refuse.
-    let may_refuse = !matches!(step.call(), Some(Call::RecordFailure(..)));
+    // No message can block a consumer: inbox_record_failure() and inbox_postpone() keep what others refuse.
+    let may_refuse = !matches!(
+        step.call(),
+        Some(Call::RecordFailure(..) | Call::Postpone(..))
+    );
     let was_declared = |variant| {
         has_called(
             lines,
@@ -46,14 +50,6 @@ fn is_expected(code: &str, line: &Line, lines: &[Line]) -> bool {
     match code {
         "25P01" | "25P02" | "3B001" => true, // because of an earlier error
         "40001" => line.level != READ_COMMITTED,
-        // inbox_claim() does not lock the sequence instance, and inbox_fail() after it does.
-        "40P01" => {
-            shares_a_batch(lines)
-                || has_called(
-                    lines,
-                    |call| matches!(call, Call::ClaimAndFail((message, _), _) if !message.is_plain()),
-                )
-        }
         "22023" if may_refuse => {
             step.deliveries().iter().any(|it| it.0.is_invalid())
                 || may_look_like_another(step, lines)
@@ -63,7 +59,12 @@ fn is_expected(code: &str, line: &Line, lines: &[Line]) -> bool {
         // A transaction cannot fail a message that it has processed itself.
         "55000" => matches!(
             step,
-            Step::Call(Call::Fail(..) | Call::FailAttempt(..) | Call::RecordFailure(..))
+            Step::Call(
+                Call::Fail(..)
+                    | Call::FailAttempt(..)
+                    | Call::RecordFailure(..)
+                    | Call::Postpone(..)
+            )
         ),
         "55006" | "2BP01" => matches!(step, Step::Call(Call::Declare(..))),
         // Housekeeping has removed the instance that inbox_sequence() has just returned.
@@ -75,15 +76,24 @@ fn is_expected(code: &str, line: &Line, lines: &[Line]) -> bool {
     }
 }
 
-/// Whether another session has a message of a batch. Only `inbox_claim_batch` promises not to deadlock then.
-fn shares_a_batch(lines: &[Line]) -> bool {
-    lines.iter().any(|line| match line.step.call() {
-        Some(Call::DeliverBatch(batch, via)) if !matches!(via, Via::Claim(_)) => lines
-            .iter()
-            .filter(|other| other.session != line.session)
-            .flat_map(|other| other.step.deliveries())
-            .any(|(message, _)| batch.iter().any(|it| it.0 == message)),
-        _ => false,
+/// A deadlock needs a reason among the transactions that waited for each other: one of them has called
+/// the inbox twice, or has a message of another one's batch. Only `inbox_claim_batch` promises not to
+/// deadlock then.
+fn may_deadlock(cycle: &[Party]) -> bool {
+    cycle.iter().enumerate().any(|(place, party)| {
+        let others = cycle.iter().enumerate().filter(|it| it.0 != place);
+        let theirs: Vec<_> = others
+            .flat_map(|(_, other)| &other.calls)
+            .flat_map(Call::messages)
+            .collect();
+        let is_reason = |call: &Call| match call {
+            // inbox_claim() does not lock the sequence instance, and inbox_fail() after it does.
+            Call::ClaimAndFail((message, _), _) => !message.is_plain(),
+            Call::DeliverBatch(_, Via::Claim(_)) => false,
+            Call::DeliverBatch(batch, _) => batch.iter().any(|it| theirs.contains(&it.0)),
+            _ => false,
+        };
+        party.calls.len() > 1 && !party.repeats || party.calls.iter().any(is_reason)
     })
 }
 
@@ -97,21 +107,38 @@ fn has_called(lines: &[Line], is_meant: impl Fn(&Call) -> bool) -> bool {
 /// Position ordering refuses a known id whose position is still free. That happens if it was sent in
 /// another context, or if its claim in the ring has outlived the row that knew its context.
 fn may_look_like_another(step: &Step, lines: &[Line]) -> bool {
-    let needs_instance = |call: &Call| {
-        matches!(
-            call,
-            Call::Manage("inbox_close", ..)
-                | Call::Declare("p", "shorter")
-                | Call::Deliver(_, Via::Claim(_))
-        )
-    };
-    let may_be_deleted = has_called(lines, needs_instance)
-        && has_called(lines, |call| matches!(call, Call::PassTime(5..)))
-        && has_called(lines, Call::is_housekeeping);
-    step.deliveries().iter().any(|(message, context)| {
-        message.position().is_some()
-            && (may_be_deleted || contexts_of(message, lines).iter().any(|it| it != context))
+    step.deliveries().iter().any(|&(message, context)| {
+        let is_moved = contexts_of(message, lines).iter().any(|it| *it != context);
+        let deletes = |line: &Line| {
+            line.step.call().is_some_and(|it| it.is_housekeeping())
+                && may_delete_instance(
+                    (message, context),
+                    &lines[..line.ended_after.min(lines.len())],
+                )
+        };
+        message.position().is_some() && (is_moved || lines.iter().any(deletes))
     })
+}
+
+/// Whether housekeeping after these lines may delete what ties a message to its context: its retention
+/// has passed since it was sent, and its instance has ended or only has the row of an `inbox_claim`.
+fn may_delete_instance(delivery @ (message, context): Delivery, lines: &[Line]) -> bool {
+    let days: u32 = lines
+        .iter()
+        .skip_while(|line| !line.step.deliveries().contains(&delivery))
+        .map(|line| match (line.step, &line.end) {
+            (Step::Call(Call::PassTime(days)), End::Answer(it)) if it == "true" => days.into(),
+            _ => 0,
+        })
+        .sum();
+    let is_cause = |call: &Call| match *call {
+        Call::Manage("inbox_close", owner, closed) => (owner, closed) == (message.owner, context),
+        // It turns an instance that has ended into one of a stream.
+        Call::Declare("p", "shorter") => message.owner == "p",
+        Call::Deliver(claimed, Via::Claim(_)) => claimed == delivery,
+        _ => false,
+    };
+    days >= SEQUENCE_RETENTION && has_called(lines, is_cause)
 }
 
 /// The contexts in which a message was sent.
@@ -185,5 +212,71 @@ fn concerns(line: &Line, message: &Message, lines: &[Line]) -> bool {
                     .iter()
                     .any(|(other, _)| *other == message || shares_context(other))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Wait;
+
+    fn sent(id: &str) -> Delivery {
+        Message::all()
+            .find(|it| it.id == id)
+            .map(|it| (it, "c1"))
+            .unwrap_or_else(|| unreachable!())
+    }
+
+    #[test]
+    fn a_deadlock_needs_a_reason_in_its_own_cycle() {
+        let party = |calls: &[Call]| Party {
+            calls: calls.to_vec(),
+            repeats: false,
+        };
+        let take = |id| Call::Deliver(sent(id), Via::Take);
+        let batch = |via| {
+            party(&[Call::DeliverBatch(
+                [sent("u1"), sent("u2"), sent("u2")],
+                via,
+            )])
+        };
+
+        assert!(may_deadlock(&[batch(Via::Take), party(&[take("u2")])]));
+        assert!(may_deadlock(&[
+            party(&[take("u1"), take("u2")]),
+            party(&[take("u2")])
+        ]));
+        assert!(!may_deadlock(&[batch(Via::Take), party(&[take("u3")])]));
+        assert!(!may_deadlock(&[
+            batch(Via::Claim(Wait::Yes)),
+            party(&[take("u2")])
+        ]));
+        assert!(!may_deadlock(&[party(&[take("u1")]), party(&[take("u1")])]));
+    }
+
+    #[test]
+    fn a_duplicate_is_only_refused_after_its_own_instance_was_deleted() {
+        let take = Call::Deliver(sent("z1"), Via::Take);
+        let may_refuse = |calls: [Call; 4]| {
+            let line = |(number, call): (usize, Call)| Line {
+                session: 0,
+                step: Step::Call(call),
+                level: READ_COMMITTED,
+                has_waited: false,
+                end: End::Answer("true".to_owned()),
+                ended_after: number + 1,
+            };
+            let lines: Vec<_> = calls.into_iter().enumerate().map(line).collect();
+            may_look_like_another(&Step::Call(take), &lines)
+        };
+        let close = |context| Call::Manage("inbox_close", "z", context);
+        let (later, delete) = (Call::PassTime(11), Call::Housekeeping);
+
+        assert!(may_refuse([take, close("c1"), later, delete]));
+        assert!(!may_refuse([take, close("c2"), later, delete]));
+        assert!(!may_refuse([take, close("c1"), Call::PassTime(5), delete]));
+        assert!(!may_refuse([take, close("c1"), delete, later]));
+        assert!(!may_refuse([take, later, delete, close("c1")]));
+        assert!(!may_refuse([later, take, close("c1"), delete]));
     }
 }
