@@ -197,7 +197,9 @@ fn handle_all<'t>(tx: &'t Transaction<'t>, messages: &'t [&'t Message<'_>]) -> H
         for message in messages {
             // If the handler does not name the message, the batch is halved.
             match handle(tx, message).await {
-                Err(error) if fastrand::bool() => return Err(message.failed(error)),
+                Err(error) if &*message.payload != b"busy" && fastrand::bool() => {
+                    return Err(message.failed(error));
+                }
                 result => result?,
             }
         }
@@ -226,6 +228,8 @@ fn handle<'t>(tx: &'t Transaction<'t>, message: &'t Message<'_>) -> HandlerFutur
         match &*message.payload {
             b"good" => Ok(()),
             b"flaky" if fastrand::bool() => Ok(()),
+            b"busy" if fastrand::u8(..4) == 0 => Ok(()),
+            b"busy" => Err(message.postponed(PAUSE)),
             b"sturdy" if fastrand::u8(..100) > 0 => Ok(()),
             b"held" if tx.query_one("SELECT is_open FROM gate", &[]).await?.get(0) => Ok(()),
             _ => Err("it fails on purpose".into()),

@@ -40,7 +40,7 @@ pub struct Sent {
     /// Queue, step and context. For example, `orders/2/17` comes after `orders/1/17`.
     pub id: String,
     /// The payload: `good`, `flaky` (the handler fails at times), `sturdy` (one time in a hundred),
-    /// `held` (until the gate is open) or `poison` (always).
+    /// `held` (until the gate is open), `poison` (always) or `busy` (it mostly postpones).
     pub fate: &'static str,
 }
 
@@ -57,6 +57,7 @@ pub async fn publish(broker: String, seed: u64, stop: Arc<AtomicBool>) -> Vec<Se
                 let fate = match random.u32(..100) {
                     0..3 => "poison",
                     3..8 => "flaky",
+                    8..12 => "busy",
                     _ => "good",
                 };
                 let id = format!("{queue}/{step}/{context}");

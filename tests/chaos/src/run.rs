@@ -45,7 +45,7 @@ pub fn run(options: &Options, runtime: Runtime) -> bool {
     let end = Instant::now() + Duration::from_secs(options.duration);
     for number in 1.. {
         run.restart_consumers();
-        run.pause();
+        run.wait();
         if Instant::now() > end {
             break;
         }
@@ -75,6 +75,8 @@ pub struct Run {
     deliveries: File,
     errors: File,
     kills: BTreeMap<&'static str, u32>,
+    /// The calls of `inbox_take` that the library has answered, and those that it has left to SQL.
+    takes: [i64; 2],
     /// Whether the proxy cuts the connection at the next COMMIT.
     cut: Arc<Mutex<Option<Cut>>>,
     proxy: Proxy,
@@ -94,7 +96,12 @@ impl Run {
     ) -> Self {
         let cluster = Arc::new(start_cluster());
         let database = Database::on(&cluster);
+        database.execute(include_str!("pauses.sql"));
         database.execute(setup);
+        database.execute(&format!(
+            "ALTER DATABASE {} SET track_functions = 'all'",
+            database.name()
+        ));
         let broker = Broker::start().unwrap();
         runtime.block_on(look(&broker.amqp_url(), queues)).unwrap();
         let cut = Arc::new(Mutex::new(None));
@@ -110,6 +117,7 @@ impl Run {
             deliveries: tempfile::tempfile().unwrap(),
             errors: tempfile::tempfile().unwrap(),
             kills: BTreeMap::new(),
+            takes: [0; 2],
             cut,
             proxy: Proxy::start(server, move || next_cut.lock().unwrap().take()).unwrap(),
             broker,
@@ -128,12 +136,14 @@ impl Run {
     fn start_consumer(&mut self, place: usize) -> Child {
         self.starts[place] += 1;
         let turn = place + place / self.queues.len() + self.starts[place];
-        let style = ["--style=receive", "--style=take", "--style=put"][turn % 3];
+        let style = ["receive", "take", "put"][turn % 3];
         let (port, name) = (self.proxy.address().port(), self.database.name());
-        let database = format!("host=127.0.0.1 port={port} user=postgres dbname={name}");
+        let database = format!(
+            "host=127.0.0.1 port={port} user=postgres dbname={name} application_name={style}"
+        );
         Command::new(env::current_exe().unwrap())
             .args(["--queue", self.queues[place % self.queues.len()]])
-            .args((!self.without_inbox).then_some(style))
+            .args((!self.without_inbox).then(|| format!("--style={style}")))
             .env("DATABASE", database)
             .env("BROKER", self.broker.amqp_url())
             .stdout(self.deliveries.try_clone().unwrap())
@@ -152,12 +162,39 @@ impl Run {
     }
 
     /// Waits for a moment before the next strike.
-    pub fn pause(&mut self) {
+    pub fn wait(&mut self) {
         sleep(Duration::from_millis(self.random.u64(PAUSE)));
     }
 
-    /// Kills something. The seed decides what, but not what it is doing at that moment.
+    /// Kills something, at times while all consumers are paused. A pause must survive that.
     pub fn strike(&mut self, number: u32) {
+        // Every other restart of the server is among them.
+        if number % 8 != 5 {
+            return self.kill(number);
+        }
+        self.change_all("inbox_pause");
+        self.database
+            .execute("INSERT INTO pause VALUES (clock_timestamp())");
+        self.kill(number);
+        self.restart_consumers();
+        self.wait();
+        self.database
+            .execute("UPDATE pause SET until = clock_timestamp() WHERE until IS NULL");
+        self.change_all("inbox_resume");
+    }
+
+    fn change_all(&self, function: &str) {
+        let changes = format!(
+            "SELECT bool_and({function}(name)) FROM (SELECT name FROM sequence_type UNION SELECT 'plain') AS consumer"
+        );
+        assert!(
+            self.database.value::<bool>(&changes),
+            "{function} has changed nothing"
+        );
+    }
+
+    /// The seed decides what is killed, but not what it is doing at that moment.
+    fn kill(&mut self, number: u32) {
         let what = match (number % 200, self.random.u32(..4)) {
             // It starts so slowly that consumers would wait for it most of the time.
             (15, _) => {
@@ -166,7 +203,7 @@ impl Run {
                 "broker"
             }
             (place, _) if place % 20 == 5 => {
-                self.cluster.stop_immediate().unwrap();
+                self.crash_server();
                 self.cluster.start().unwrap();
                 "server"
             }
@@ -191,10 +228,21 @@ impl Run {
         *self.kills.entry(what).or_default() += 1;
     }
 
+    fn crash_server(&mut self) {
+        self.count_takes(); // a crash resets the statistics
+        self.cluster.stop_immediate().unwrap();
+    }
+
+    fn count_takes(&mut self) {
+        let query = include_str!("../../support/takes.sql");
+        let row = self.database.observer().query_one(query, &[]).unwrap();
+        self.takes = [0, 1].map(|it| self.takes[it] + row.get::<_, i64>(it));
+    }
+
     /// Stops the database server for a while. Consumers that end each time they need it use up the
     /// deliveries of their messages.
     fn outage(&mut self, length: Duration) {
-        self.cluster.stop_immediate().unwrap();
+        self.crash_server();
         let end = Instant::now() + length;
         while Instant::now() < end {
             self.restart_consumers();
@@ -253,6 +301,7 @@ impl Run {
 
     /// Prints the figures and the violations. Returns whether there are none.
     pub fn report(mut self, messages: usize) -> bool {
+        self.count_takes();
         let findings = self.keeper.finish();
         let mut violations: Vec<String> = self.database.value(
             "SELECT coalesce(array_agg(v), '{}') FROM (
@@ -265,11 +314,14 @@ impl Run {
             "{rotations} rotations, {} slow dumps restored",
             findings.restored
         );
+        let pauses: i64 = self.database.value("SELECT count(*) FROM pause");
         let deliveries = read(&mut self.deliveries).lines().count();
         println!(
-            "{messages} messages, {deliveries} deliveries, kills: {:?}",
+            "{messages} messages, {deliveries} deliveries, {pauses} pauses, kills: {:?}",
             self.kills
         );
+        let [compiled, forwarded] = self.takes;
+        println!("takes: {compiled} compiled, {forwarded} in SQL");
         println!("{} kinds of violations", violations.len());
         if !violations.is_empty() {
             println!("{}", violations.join("\n"));

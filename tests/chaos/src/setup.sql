@@ -10,7 +10,7 @@ SELECT inbox_declare_sequence('accounts', '30 days', '[
 
 -- An id is queue/step/context.
 CREATE TABLE sent (id text PRIMARY KEY, fate text NOT NULL);
-CREATE TABLE effect (id text NOT NULL, context text NOT NULL, seen text[] NOT NULL);
+CREATE TABLE effect (id text NOT NULL, context text NOT NULL, seen text[] NOT NULL) INHERITS (handler);
 CREATE INDEX ON effect (id);
 CREATE INDEX ON effect (context);
 
@@ -34,11 +34,13 @@ LEFT JOIN LATERAL inbox_lookup(
     CASE WHEN s.id LIKE 'plain/%' THEN 'plain' ELSE substring(s.id FROM '^[a-z]+/[0-9]+') END, s.id) AS k ON true
 WHERE (e.effects = 1 AND s.fate <> 'poison' AND k.state IN ('CLAIMED', 'PROCESSED')
     -- The test skips dead letters in the end, so that their successors can be processed.
-    OR e.effects = 0 AND s.fate <> 'good' AND k.state = 'SKIPPED' AND k.last_error = 'it fails on purpose') IS NOT TRUE
+    OR e.effects = 0 AND s.fate IN ('flaky', 'poison') AND k.state = 'SKIPPED' AND k.last_error = 'it fails on purpose') IS NOT TRUE
 UNION ALL
 SELECT 'out of order', format('%s did not see %s', later.id, earlier.id)
 FROM effect later
 JOIN effect earlier USING (context)
 WHERE later.id NOT LIKE 'plain/%' AND earlier.id < later.id AND earlier.id <> ALL (later.seen)
+UNION ALL
+SELECT 'a handler started during a pause', example FROM ran_while_paused
 UNION ALL
 SELECT 'inbox_check()', c::text FROM inbox_check() AS c;

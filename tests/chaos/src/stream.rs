@@ -46,6 +46,7 @@ async fn publish(broker: String, steps: usize, held: usize) {
             id: format!("{}/{step}/{customer}", QUEUES[customer % QUEUES.len()]),
             fate: match customer {
                 0 if step == held => "held",
+                _ if (customer + step).is_multiple_of(50) => "busy",
                 _ => "sturdy",
             },
         };
@@ -60,7 +61,7 @@ fn strike_until(run: &mut Run, wanted: usize) -> bool {
     let (mut number, mut next_strike) = (0, 0);
     loop {
         run.restart_consumers();
-        run.pause();
+        run.wait();
         // As an operator does it. The later messages of these customers wait for the dead letters.
         run.database
             .execute("SELECT inbox_retry(id) FROM inbox_dead_letters");

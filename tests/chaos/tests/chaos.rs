@@ -23,6 +23,9 @@ fn chaos(arguments: &[&str]) -> (bool, String) {
 fn each_message_has_one_effect_and_in_order() {
     let (is_good, text) = chaos(&["--duration=30", "--outage=10"]);
     assert!(is_good && text.contains("0 kinds of violations"));
+    for unused in [" 0 pauses", " 0 compiled", " 0 in SQL"] {
+        assert!(!text.contains(unused), "{unused}");
+    }
 }
 
 #[test]
