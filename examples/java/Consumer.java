@@ -1,15 +1,23 @@
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.List;
 import javax.sql.DataSource;
 
-/** A consumer with JDBC. Pass a connection pool, which replaces dead connections. */
+/**
+ * A consumer with plain JDBC. Pass a connection pool, which replaces dead connections.
+ *
+ * <p>It is not for Spring: JdbcTemplate and JPA would write on another connection, so a retry would double their effects.
+ * Use Inbox.java of the Spring example instead.
+ */
 public record Consumer(DataSource pool, String name, Handler handler) {
     private static final String MESSAGE = "?, ?, ?, ?, type => ?, \"position\" => ?";
     private static final String TAKE = "SELECT inbox.inbox_take(" + MESSAGE + ")";
     private static final String FAIL = "SELECT inbox.inbox_record_failure(" + MESSAGE + ", error => ?, sqlstate => ?)";
     private static final String POLL = "SELECT * FROM inbox.inbox_poll(?, max_messages => 10)";
+    private static final System.Logger LOG = System.getLogger(Consumer.class.getName());
 
     public record Message(String id, String context, byte[] payload, String type, Long position) {}
 
@@ -31,6 +39,8 @@ public record Consumer(DataSource pool, String name, Handler handler) {
                 }
             });
         } catch (Exception error) {
+            // The error's text can quote the payload. inbox_messages.last_error has it.
+            LOG.log(Level.WARNING, "{0}: message {1} failed with {2}", name, m.id, error.getClass().getName());
             var sqlstate = error instanceof SQLException it ? it.getSQLState() : null;
             transaction(db ->
                 call(db, FAIL, name, m.id, m.context, m.payload, m.type, m.position, error.toString(), sqlstate));
@@ -39,19 +49,27 @@ public record Consumer(DataSource pool, String name, Handler handler) {
 
     /** Processes stored messages until none is due. Call it every second, also after an error. */
     public void drain() throws Exception {
+        while (true) {
+            // A crash counts against each message that was polled "alone", so a process must never hold two of them.
+            synchronized (Consumer.class) {
+                var due = poll();
+                if (due.isEmpty()) return;
+                for (var message : due) process(message);
+            }
+        }
+    }
+
+    private List<Message> poll() throws Exception {
         var due = new ArrayList<Message>();
-        do {
-            due.clear();
-            transaction(db -> {
-                try (var poll = prepare(db, POLL, name); var row = poll.executeQuery()) {
-                    while (row.next()) {
-                        due.add(new Message(row.getString("id"), row.getString("context"), row.getBytes("payload"),
-                            row.getString("type"), row.getObject("position", Long.class)));
-                    }
+        transaction(db -> {
+            try (var poll = prepare(db, POLL, name); var row = poll.executeQuery()) {
+                while (row.next()) {
+                    due.add(new Message(row.getString("id"), row.getString("context"), row.getBytes("payload"),
+                        row.getString("type"), row.getObject("position", Long.class)));
                 }
-            });
-            for (var message : due) process(message);
-        } while (!due.isEmpty());
+            }
+        });
+        return due;
     }
 
     private void transaction(Work work) throws Exception {

@@ -61,7 +61,8 @@ final class Driver {
             case "commit" -> db.commit();
             case "rollback" -> db.rollback();
             case "crash" -> Runtime.getRuntime().halt(1);
-            case "raise", "idle" -> throw new IllegalStateException("the handler failed \0");
+            case "raise", "idle" -> throw new IllegalStateException(
+                "the handler failed € " + (m.payload() == null ? "" : new String(m.payload(), UTF_8)) + " \0");
             default -> {}
         }
     }

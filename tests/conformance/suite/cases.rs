@@ -56,8 +56,8 @@ pub fn all(run: &mut Run) {
         killed_process,
         stored_message_kills_its_process
     );
-    // The Rust client logs through its user's subscriber, and Consumer.java leaves it to its caller.
-    if !matches!(run.example, Example::Rust | Example::Java) {
+    // The Rust client logs through its user's subscriber.
+    if run.example != Example::Rust {
         check!(run, ["arrival"], failures_are_logged);
     }
     if run.example.is_complete() {
