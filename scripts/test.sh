@@ -107,6 +107,7 @@ else
     trap 'kill 0' INT
     {
         run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh
+        run "Kafka and Spring" scripts/setup/kafka.sh
         run "Chromium" scripts/setup/browser.sh
         run "migration tools" scripts/setup/migration-tools.sh
         run "cargo-pgrx" install_cargo_pgrx

@@ -7,6 +7,7 @@ mod client;
 mod compare;
 mod document;
 mod growth;
+mod kafka;
 mod link;
 mod network;
 mod orders;
@@ -53,11 +54,12 @@ struct Options {
 type Benchmark = fn(&Server) -> anyhow::Result<String>;
 
 /// These create their own databases.
-const END_TO_END: [(&str, Benchmark); 4] = [
+const END_TO_END: [(&str, Benchmark); 5] = [
     ("network", network::table),
     ("queue", queue::table),
     ("workers", workers::slow_handler),
     ("sustained", sustained::reference_workload),
+    ("kafka", kafka::spring_service),
 ];
 
 /// These share a database with stored claims.

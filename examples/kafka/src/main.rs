@@ -1,16 +1,16 @@
-//! A Kafka consumer.
+//! A Kafka consumer that reserves stock for orders.
 //!
 //! Kafka keeps the order within a partition. If a record fails, the later ones with the same key must
-//! wait for it, and no others. The inbox takes care of that. Declare the sequence in a migration:
+//! wait for it, and no others. The inbox takes care of that. It is in the schema `inbox`, and the
+//! migration `V2__orders.sql` of the Spring example declares the sequence and creates the tables.
 //!
-//! ```sql
-//! SELECT inbox_declare_sequence('customer', ordering => 'arrival');
-//! CREATE TABLE address_change (number bigserial, customer text, address text);
+//! ```text
+//! DATABASE=postgres://localhost/shop BROKERS=localhost:9092 TOPIC=orders kafka-consumer [SETTING=VALUE…]
 //! ```
 
 use std::{env, time::Duration};
 
-use deadpool_postgres::{Manager, Pool};
+use deadpool_postgres::{Manager, Object, Pool};
 use futures_util::StreamExt;
 use rdkafka::{
     ClientConfig, Message as _,
@@ -19,25 +19,16 @@ use rdkafka::{
     message::{BorrowedMessage, Headers},
 };
 use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message};
-use tokio::time::sleep;
+use serde::Deserialize;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
 /// Processes records until the token is cancelled. After an error, start the program again: Kafka
 /// continues with the first record that has not been processed.
-pub async fn consume(
-    records: StreamConsumer,
-    pool: &Pool,
-    stop: &CancellationToken,
-) -> Result<(), HandlerError> {
-    let inbox = Consumer::new("customer").stop_with(stop.clone());
-    tokio::try_join!(
-        receive(&records, &inbox, pool, stop),
-        sweep(&inbox, pool, stop)
-    )?;
-    Ok(())
-}
-
 async fn receive(
     kafka: &StreamConsumer,
     inbox: &Consumer,
@@ -85,6 +76,7 @@ async fn process(
         if let Err(error) = result
             && !error.is_stored()
         {
+            discard(client);
             return Err(error.into());
         }
     }
@@ -99,13 +91,20 @@ async fn sweep(
 ) -> Result<(), HandlerError> {
     while pause(stop).await {
         let swept = async {
-            Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
+            let mut client = pool.get().await?;
+            let swept = inbox.sweep_batch(&mut client, handle).await;
+            Ok::<_, HandlerError>(swept.inspect_err(|_| discard(client))?)
         };
         if let Err(error) = swept.await {
             eprintln!("the sweep will be repeated: {error}");
         }
     }
     Ok(())
+}
+
+/// After a failover, a connection to the old primary stays healthy, but cannot write.
+fn discard(client: Object) {
+    drop(Object::take(client));
 }
 
 /// Waits a second. Returns `false` if the program must stop.
@@ -117,23 +116,30 @@ async fn pause(stop: &CancellationToken) -> bool {
 /// Returns the message of a record. Without the header `id`, it becomes a dead letter. Without a
 /// key, it is deduplicated but not ordered.
 fn read<'a>(record: &'a BorrowedMessage<'_>) -> Message<'a> {
-    let id = record
-        .headers()
-        .and_then(|it| it.iter().find(|it| it.key == "id")?.value);
-    let id = text(id.unwrap_or_default());
+    let mut headers = serde_json::Map::new();
+    for header in record.headers().iter().flat_map(|it| it.iter()) {
+        headers.insert(header.key.into(), header.value.map(text).into());
+    }
+    // It tells an operator where a dead letter came from.
+    let origin = format!(
+        "{}-{}@{}",
+        record.topic(),
+        record.partition(),
+        record.offset()
+    );
+    headers.insert("kafka_record".into(), origin.into());
+    let id = headers.get("id").and_then(|it| it.as_str());
+    let id = id.unwrap_or_default().to_owned();
     let mut message = match record.payload() {
-        Some(payload) => Message::new("customer", id, payload),
-        None => Message::tombstone("customer", id),
+        Some(payload) => Message::new("orders", id, payload),
+        None => Message::tombstone("orders", id),
     };
     message.key = record.key().map(Into::into);
     message.context = record
         .key()
         .filter(|it| !it.is_empty())
         .map(|it| text(it).into());
-    // They tell an operator where a dead letter came from.
-    message.headers["partition"] = record.partition().into();
-    message.headers["offset"] = record.offset().into();
-    message
+    message.headers(headers.into())
 }
 
 /// Returns text as it is, and other bytes in hexadecimal. A lossy conversion would merge different keys.
@@ -146,43 +152,69 @@ fn text(bytes: &[u8]) -> String {
     }
 }
 
+#[derive(Deserialize)]
+struct Item {
+    sku: i32,
+}
+
 /// Your business logic. Naming the message that failed spares the client a search for it.
 fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
-        let (mut customers, mut addresses) = (Vec::new(), Vec::new());
+        let mut skus = Vec::new();
         for message in messages {
-            let address = str::from_utf8(&message.payload).map_err(|it| message.failed(it))?;
-            customers.push(&message.context);
-            addresses.push((!message.is_tombstone).then_some(address));
+            // If this fails, the message becomes a dead letter at once.
+            skus.push(message.json::<Item>()?.sku);
         }
-        let sql = "INSERT INTO address_change (customer, address)
-                   SELECT * FROM unnest($1::text[], $2::text[])";
-        tx.execute(sql, &[&customers, &addresses]).await?;
+        // Batches of other partitions update the same rows. They deadlock unless all lock them in one order.
+        let lock = "SELECT FROM stock WHERE sku = ANY ($1) ORDER BY sku FOR NO KEY UPDATE";
+        tx.execute(lock, &[&skus]).await?;
+        let reserve = "WITH taken AS (UPDATE stock SET available = available - 1 WHERE sku = $1)
+                       INSERT INTO reservation (sku, message_id, order_id) VALUES ($1, $2, $3)";
+        let reserve = tx.prepare(reserve).await?;
+        for (message, sku) in messages.iter().zip(skus) {
+            let reserved = tx
+                .execute(&reserve, &[&sku, &message.id, &message.context])
+                .await;
+            reserved.map_err(|it| message.failed(it))?;
+        }
         Ok(())
     })
 }
 
-/// The settings of the Kafka client.
-pub fn settings(brokers: &str) -> ClientConfig {
-    let settings = [
-        ("bootstrap.servers", brokers),
-        ("group.id", "addresses"),
-        ("auto.offset.reset", "earliest"),
-        // Commit only the offsets that `consume` stores after the commit in the database.
-        ("enable.auto.offset.store", "false"),
-    ];
-    ClientConfig::from_iter(settings.map(|(name, value)| (name.to_owned(), value.to_owned())))
+/// The settings of the Kafka client. The program's arguments add to them.
+fn settings() -> Result<ClientConfig, HandlerError> {
+    let mut settings = ClientConfig::new();
+    settings
+        .set("bootstrap.servers", env::var("BROKERS")?)
+        .set("group.id", "orders")
+        .set("auto.offset.reset", "earliest")
+        // Commit only the offsets that `receive` stores after the commit in the database.
+        .set("enable.auto.offset.store", "false");
+    for argument in env::args().skip(1) {
+        let (name, value) = argument.split_once('=').ok_or("expected SETTING=VALUE")?;
+        settings.set(name, value);
+    }
+    Ok(settings)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), HandlerError> {
+    let stop = CancellationToken::new();
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let (mut signal, stop) = (signal(kind)?, stop.clone());
+        tokio::spawn(async move { signal.recv().await.map(|()| stop.cancel()) });
+    }
+
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
     let pool = Pool::builder(manager).build()?;
-    let records: StreamConsumer = settings(&env::var("BROKERS")?).create()?;
-    records.subscribe(&["customer"])?;
-
-    let stop = CancellationToken::new();
-    let ctrl_c = stop.clone();
-    tokio::spawn(async move { tokio::signal::ctrl_c().await.map(|()| ctrl_c.cancel()) });
-    consume(records, &pool, &stop).await
+    let records: StreamConsumer = settings()?.create()?;
+    records.subscribe(&[&env::var("TOPIC")?])?;
+    let inbox = Consumer::new("orders")
+        .in_schema("inbox")
+        .stop_with(stop.clone());
+    tokio::try_join!(
+        receive(&records, &inbox, &pool, &stop),
+        sweep(&inbox, &pool, &stop)
+    )?;
+    Ok(())
 }

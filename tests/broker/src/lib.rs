@@ -1,4 +1,4 @@
-//! Throwaway RabbitMQ nodes: real brokers in a temporary folder.
+//! Throwaway RabbitMQ nodes: real brokers in a temporary folder. [`kafka`] has the same for Kafka.
 //!
 //! A node has its own folder, name, ports and port mapper, so a RabbitMQ of the system is neither
 //! used nor touched. It runs Debian's `rabbitmq-server`, or the one that the environment variable
@@ -11,6 +11,8 @@
 //! println!("connect to {}", broker.amqp_url());
 //! # Ok::<(), std::io::Error>(())
 //! ```
+
+pub mod kafka;
 
 use std::{
     env,

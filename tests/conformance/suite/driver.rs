@@ -3,6 +3,7 @@
 use std::{env, process::Command};
 
 use inbox_test_support::Database;
+use throwaway_broker::kafka::{SMALL_JVM, spring_class_path};
 
 use crate::{message::Message, process::Process, server::cluster};
 
@@ -15,6 +16,7 @@ pub enum Example {
     Webhook,
     Typescript,
     Java,
+    Spring,
     Sql,
     Rust,
 }
@@ -43,7 +45,7 @@ pub fn python(database: &Database, module: &str) -> Command {
 impl Example {
     /// Returns whether it is a complete worker, whose driver knows all commands and faults.
     pub fn is_complete(self) -> bool {
-        matches!(self, Self::Psycopg | Self::Typescript)
+        matches!(self, Self::Psycopg | Self::Typescript | Self::Spring)
     }
 
     pub fn command(self, database: &Database) -> Command {
@@ -55,6 +57,15 @@ impl Example {
             Self::Webhook => python(database, "webhook_driver"),
             Self::Typescript => service(database, "node", &[&built("typescript/driver.js")]),
             Self::Java => service(database, "java", &["-XX:TieredStopAtLevel=1", "Driver"]),
+            Self::Spring => {
+                let mut command = service(database, "java", &SMALL_JVM);
+                command.args([
+                    "-cp",
+                    &spring_class_path().unwrap(),
+                    "conformance.SpringDriver",
+                ]);
+                command
+            }
             Self::Rust => service(database, env!("CARGO_BIN_EXE_conformance-driver"), &[]),
             Self::Sql => service(database, "psql", &["--no-psqlrc", "--quiet"]),
         }

@@ -13,6 +13,7 @@ mod process;
 mod run;
 mod server;
 mod services;
+mod spring_transactions;
 mod work;
 
 use driver::{Driver, Example};
@@ -47,6 +48,7 @@ conformance! {
     webhook: Webhook,
     typescript: Typescript,
     java: Java,
+    spring: Spring,
     plpgsql: Sql,
     rust: Rust,
 }
@@ -74,6 +76,7 @@ macro_rules! complete_workers {
 complete_workers! {
     psycopg: Psycopg,
     typescript: Typescript,
+    spring: Spring,
 }
 
 /// Some drivers split a string at semicolons, or look for placeholders in it.

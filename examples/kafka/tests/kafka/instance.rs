@@ -1,0 +1,130 @@
+//! A running copy of an example.
+
+use std::{
+    fs,
+    process::{Child, Command, ExitStatus},
+    thread,
+};
+
+use inbox_test_support::wait_for;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use tempfile::NamedTempFile;
+use throwaway_broker::kafka::{SMALL_JVM, spring};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Example {
+    Rust,
+    Spring,
+}
+
+/// Where an instance connects. The topic and the group are named after the database.
+pub struct Addresses {
+    pub brokers: String,
+    pub port: u16,
+    pub database: String,
+}
+
+/// The group notices a dead member after the shortest time that a broker allows.
+const HASTY: [&str; 2] = ["session.timeout.ms=6000", "heartbeat.interval.ms=300"];
+
+impl Example {
+    /// Returns how many members an instance adds to the group.
+    pub fn members(self) -> usize {
+        match self {
+            Self::Rust => 1,
+            Self::Spring => 3,
+        }
+    }
+
+    fn command(self, name: &str, addresses: &Addresses) -> Command {
+        let Addresses {
+            brokers,
+            port,
+            database,
+        } = addresses;
+        let url = format!("postgresql://127.0.0.1:{port}/{database}?user=postgres");
+        let mut command;
+        match self {
+            Self::Rust => {
+                command = Command::new("setpriv");
+                command
+                    .args(["--pdeathsig", "KILL", env!("CARGO_BIN_EXE_kafka-consumer")])
+                    .args([format!("group.id={database}"), format!("client.id={name}")])
+                    .args(HASTY)
+                    .arg("auto.commit.interval.ms=200")
+                    .env("DATABASE", format!("{url}&application_name={name}"))
+                    .env("BROKERS", brokers);
+            }
+            Self::Spring => {
+                command = spring(&SMALL_JVM, "shop.Shop").unwrap();
+                command
+                    .arg(format!(
+                        "--spring.datasource.url=jdbc:{url}&ApplicationName={name}"
+                    ))
+                    .arg(format!("--spring.kafka.bootstrap-servers={brokers}"))
+                    .arg(format!("--spring.kafka.consumer.group-id={database}"))
+                    .arg(format!("--spring.kafka.consumer.client-id={name}"))
+                    .args(HASTY.map(|it| format!("--spring.kafka.consumer.properties.{it}")))
+                    .arg("--logging.level.root=warn");
+            }
+        }
+        command.env("TOPIC", database);
+        command
+    }
+}
+
+pub struct Instance {
+    /// The application name of its database sessions, and the start of its Kafka client ids.
+    pub name: String,
+    process: Child,
+    log: NamedTempFile,
+}
+
+impl Instance {
+    pub fn start(example: Example, name: String, addresses: &Addresses) -> Self {
+        let log = NamedTempFile::new().unwrap();
+        let output = || log.as_file().try_clone().unwrap();
+        let mut command = example.command(&name, addresses);
+        let process = command.stdout(output()).stderr(output()).spawn().unwrap();
+        Self { name, process, log }
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.process.id().try_into().unwrap()), signal).unwrap();
+    }
+
+    pub fn stop(&mut self) -> ExitStatus {
+        self.signal(Signal::SIGTERM);
+        wait_for("an instance to stop", || self.process.try_wait().unwrap())
+    }
+
+    pub fn assert_alive(&mut self) {
+        assert_eq!(
+            self.process.try_wait().unwrap(),
+            None,
+            "{} has ended",
+            self.name
+        );
+    }
+
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.log.path()).unwrap()).into_owned()
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        if thread::panicking() {
+            let log = self.log();
+            let lines: Vec<_> = log.lines().filter(|it| !it.starts_with('\t')).collect();
+            let last = &lines[lines.len().saturating_sub(60)..];
+            eprintln!("the end of the log of {}:\n{}", self.name, last.join("\n"));
+        }
+    }
+}

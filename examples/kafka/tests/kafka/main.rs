@@ -1,0 +1,173 @@
+//! This example and the one for Spring, with a real Kafka broker and a real PostgreSQL.
+
+// A test fails by panicking, and so do its helpers.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod faults;
+mod instance;
+mod topic;
+mod world;
+
+use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
+
+use instance::Example;
+use throwaway_cluster::Cluster;
+use topic::BROKER;
+use world::World;
+
+static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
+    let builder = Cluster::builder().fsync(false);
+    builder.setting("max_connections", "200").start().unwrap()
+});
+
+/// The test that restarts the servers has them for itself.
+static SERVERS: RwLock<()> = RwLock::new(());
+
+fn share_servers() -> RwLockReadGuard<'static, ()> {
+    SERVERS.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[test]
+fn the_manual_shows_the_spring_listener() {
+    let source = include_str!("../../../spring/src/main/java/shop/Orders.java");
+    let listener = &source[source.find("@Component").unwrap()..];
+    assert!(include_str!("../../../../docs/brokers.md").contains(listener));
+}
+
+#[test]
+fn rust_survives_faults() {
+    let _servers = share_servers();
+    let mut world = World::start(&CLUSTER, Example::Rust, 2);
+    faults::all(&mut world);
+    assert!(world.instances[0].stop().success());
+}
+
+#[test]
+fn spring_survives_faults_and_keeps_every_record() {
+    let _servers = share_servers();
+    let mut world = World::start(&CLUSTER, Example::Spring, 2);
+    faults::all(&mut world);
+    world.execute("DROP FUNCTION sometimes_fail CASCADE");
+    all_codecs(&mut world);
+    odd_records(&mut world);
+    assert_eq!(world.instances[0].stop().code(), Some(128 + 15));
+}
+
+#[test]
+fn rust_reads_all_codecs_and_keeps_every_record() {
+    let _servers = share_servers();
+    let mut world = World::start(&CLUSTER, Example::Rust, 1);
+    all_codecs(&mut world);
+    odd_records(&mut world);
+}
+
+fn all_codecs(world: &mut World) {
+    for codec in ["gzip", "snappy", "lz4", "zstd", "none"] {
+        world.topic.compress_with(codec);
+        world.send(60);
+    }
+    world.verify();
+}
+
+fn odd_records(world: &mut World) {
+    const ITEM: Option<&str> = Some(r#"{"sku": 1}"#);
+    world.execute("DELETE FROM reservation");
+    let topic = &mut world.topic;
+    topic.send(None, Some("no key"), ITEM);
+    topic.send(Some(b""), Some("empty key"), ITEM);
+    topic.send(Some(b"\xff\x01"), Some("binary key"), ITEM);
+    topic.send(Some(b"\0\x01"), Some("key with NUL"), ITEM);
+    topic.send(Some(&[b'x'; 2000]), Some("long key"), ITEM);
+    topic.send(Some(b"ann"), None, ITEM);
+    topic.send(Some(b"ann"), None, ITEM);
+    topic.send(Some(b"ann"), Some(""), ITEM);
+    topic.send(Some(b"ann"), Some("after no id"), ITEM);
+    topic.send(Some(b"bob"), Some("unparsable"), Some("{secret"));
+    topic.send(Some(b"bob"), Some("after unparsable"), ITEM);
+    topic.send(Some(b"eve"), Some("tombstone"), None);
+    world.settle();
+
+    let effects: Vec<String> = world.value(
+        r#"SELECT ARRAY(SELECT concat_ws(': ', message_id, order_id) FROM reservation ORDER BY message_id COLLATE "C")"#,
+    );
+    let expected = [
+        "after no id: ann",
+        r"binary key: \xff01",
+        "empty key",
+        r"key with NUL: \x0001",
+        "no key",
+    ];
+    assert_eq!(effects, expected);
+    let stored: Vec<String> = world.value(
+        r#"SELECT ARRAY(
+               SELECT concat_ws(' ', split_part(m.idempotence_id, ':', 1), v.status, m.attempts) COLLATE "C"
+               FROM inbox.inbox_messages v JOIN inbox.sequenced_message m USING (id)
+               WHERE m.headers ->> 'trace' = 't-1' AND m.headers ->> 'kafka_record' ~ '^test_\d+-\d+@\d+$' ORDER BY 1)"#,
+    );
+    let expected = [
+        "after unparsable waiting 0",
+        "invalid dead 1",
+        "invalid dead 1",
+        "invalid dead 1",
+        "long key dead 1",
+        "tombstone dead 1",
+        "unparsable dead 1",
+    ];
+    assert_eq!(stored, expected);
+    assert!(
+        world
+            .instances
+            .iter()
+            .all(|it| !it.log().contains("secret"))
+    );
+}
+
+#[test]
+fn a_batch_locks_its_rows_in_one_order() {
+    let _servers = share_servers();
+    let mut world = World::start(&CLUSTER, Example::Rust, 0);
+    // The records are there before the instance, so it gets them as one batch.
+    for sku in [3, 2, 1] {
+        let item = format!(r#"{{"sku": {sku}}}"#);
+        world
+            .topic
+            .send(Some(b"ann"), Some(&format!("evt-{sku}")), Some(&item));
+    }
+    world.topic.flush();
+    let mut other_batch = world.database.observer();
+    other_batch
+        .batch_execute("BEGIN; SELECT FROM stock WHERE sku = 2 FOR NO KEY UPDATE")
+        .unwrap();
+    world.start_instance();
+    world.wait_for_blocked();
+
+    // It has row 1 and waits for row 2, so the other batch can go on to row 3.
+    let unlocked =
+        "SELECT ARRAY(SELECT sku FROM stock WHERE sku <= 3 FOR NO KEY UPDATE SKIP LOCKED)";
+    assert_eq!(world.value::<Vec<i32>>(unlocked), [3]);
+    other_batch
+        .batch_execute("SELECT FROM stock WHERE sku = 3 FOR NO KEY UPDATE; COMMIT")
+        .unwrap();
+    world.settle();
+    let skus = "SELECT ARRAY(SELECT sku FROM reservation ORDER BY number)";
+    assert_eq!(world.value::<Vec<i32>>(skus), [3, 2, 1]);
+}
+
+#[test]
+fn rust_survives_a_database_crash_and_a_broker_restart_in_the_middle_of_a_batch() {
+    let _servers = SERVERS.write().unwrap_or_else(PoisonError::into_inner);
+    let mut world = World::start(&CLUSTER, Example::Rust, 2);
+    let mut holder = world.database.observer();
+    holder
+        .batch_execute("BEGIN; LOCK reservation IN SHARE MODE")
+        .unwrap();
+    world.send(120);
+    world.wait_for_blocked();
+    CLUSTER.stop_immediate().unwrap();
+    let restarted = BROKER.restart();
+    CLUSTER.start().unwrap();
+    restarted.unwrap();
+    world.observer = world.database.observer();
+    world.send(120);
+    world.verify();
+}

@@ -1,0 +1,183 @@
+//! A database, a topic, and the instances of one example.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use inbox_test_support::Database;
+use postgres::{Client, types::FromSqlOwned};
+use throwaway_cluster::Cluster;
+
+use crate::{
+    instance::{Addresses, Example, Instance},
+    topic::{BROKER, PATIENCE, Topic},
+};
+
+const MIGRATION: &str =
+    include_str!("../../../spring/src/main/resources/db/migration/V2__orders.sql");
+const PRODUCTS: usize = 500;
+const STOCK: i64 = 1000;
+/// Each of the 12 partitions gets some.
+const ORDERS: usize = 60;
+
+/// Shortens backoffs, and the leases of processes that are gone, without waiting for a lock.
+const PASS_TIME: &str = "
+    UPDATE inbox.sequenced_message SET leased_until = now() WHERE id IN (
+        SELECT id FROM inbox.sequenced_message WHERE leased_until BETWEEN now() AND now() + '20 s' FOR UPDATE SKIP LOCKED);
+    UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE id IN (
+        SELECT id FROM inbox.sequenced_message
+        WHERE next_attempt_at > now() AND (leased_until > now()) IS NOT TRUE FOR UPDATE SKIP LOCKED)";
+
+pub struct World {
+    pub example: Example,
+    pub instances: Vec<Instance>,
+    pub topic: Topic,
+    pub observer: Client,
+    pub database: Database,
+    addresses: Addresses,
+    started: usize,
+    /// How many different messages `send` has sent.
+    sent: usize,
+}
+
+impl World {
+    /// Spring installs inbox.sql with Flyway, so it must be started. The Rust example gets the extension.
+    pub fn start(cluster: &Cluster, example: Example, instances: usize) -> Self {
+        let database = Database::bare_on(cluster);
+        if example == Example::Rust {
+            database.execute("CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox");
+            database.execute(MIGRATION);
+        }
+        let mut world = Self {
+            example,
+            instances: Vec::new(),
+            topic: Topic::create(database.name()),
+            observer: database.observer(),
+            addresses: Addresses {
+                brokers: BROKER.address(),
+                port: cluster.port(),
+                database: database.name().to_owned(),
+            },
+            database,
+            started: 0,
+            sent: 0,
+        };
+        if instances > 0 {
+            (0..instances).for_each(|_| world.start_instance());
+            world.wait_for_group();
+        }
+        world.execute(&format!(
+            "INSERT INTO stock SELECT generate_series(1, {PRODUCTS}), {STOCK}"
+        ));
+        world
+    }
+
+    pub fn start_instance(&mut self) {
+        self.started += 1;
+        let name = format!("instance{}", self.started);
+        self.instances
+            .push(Instance::start(self.example, name, &self.addresses));
+    }
+
+    pub fn execute(&mut self, sql: &str) {
+        self.observer.batch_execute(sql).expect(sql);
+    }
+
+    pub fn value<T: FromSqlOwned>(&mut self, query: &str) -> T {
+        self.observer.query_one(query, &[]).expect(query).get(0)
+    }
+
+    pub fn wait<T>(&mut self, what: &str, mut look: impl FnMut(&mut Self) -> Option<T>) -> T {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            self.instances.iter_mut().for_each(Instance::assert_alive);
+            if let Some(value) = look(self) {
+                return value;
+            }
+            assert!(Instant::now() < deadline, "waited {PATIENCE:?} for {what}");
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Waits until exactly the running instances share the partitions.
+    pub fn wait_for_group(&mut self) {
+        self.wait("a stable group", |world| {
+            let (state, members) = world.topic.group()?;
+            let is_running =
+                |id: &String| world.instances.iter().any(|it| id.starts_with(&it.name));
+            let is_complete = members.len() == world.instances.len() * world.example.members();
+            (state == "Stable" && is_complete && members.iter().all(is_running)).then_some(())
+        });
+    }
+
+    /// Waits until an instance waits for a lock, and returns its index.
+    pub fn wait_for_blocked(&mut self) -> usize {
+        self.wait("a blocked instance", |world| {
+            let blocked: Vec<String> = world.value(
+                "SELECT ARRAY(SELECT application_name FROM pg_stat_activity
+                     WHERE datname = current_database() AND wait_event_type = 'Lock')",
+            );
+            world
+                .instances
+                .iter()
+                .position(|it| blocked.contains(&it.name))
+        })
+    }
+
+    /// Ends the database sessions whose application name matches the pattern.
+    pub fn end_sessions(&mut self, pattern: &str) {
+        self.execute(&format!(
+            "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
+             WHERE datname = current_database() AND application_name LIKE '{pattern}'"
+        ));
+    }
+
+    /// Sends new messages. After each tenth it resends a recent id and an old one.
+    pub fn send(&mut self, count: usize) {
+        for number in self.sent..self.sent + count {
+            self.send_message(number);
+            if number % 10 == 9 {
+                self.send_message(number - 5);
+                self.send_message(number / 3);
+            }
+        }
+        self.sent += count;
+        self.topic.flush();
+    }
+
+    /// The id ends with the message's place in its order. A producer only compresses what gets smaller, hence the padding.
+    fn send_message(&mut self, number: usize) {
+        let order = format!("order-{}", number % ORDERS);
+        let id = format!("{order}/{}", number / ORDERS + 1);
+        let payload = format!("{{\"sku\": {:300}}}", number * number % 499 + 1);
+        self.topic
+            .send(Some(order.as_bytes()), Some(&id), Some(&payload));
+    }
+
+    /// Waits until Kafka has nothing more to deliver, and the inbox nothing to retry.
+    pub fn settle(&mut self) {
+        self.topic.flush();
+        self.wait("all records to be processed", |world| {
+            world.execute(PASS_TIME);
+            let left =
+                "SELECT count(*) FROM inbox.inbox_messages WHERE status NOT IN ('waiting', 'dead')";
+            (world.topic.is_acknowledged() && world.value::<i64>(left) == 0).then_some(())
+        });
+    }
+
+    /// Settles, and checks that each message of `send` has had both its effects once, in the order of its key.
+    #[track_caller]
+    pub fn verify(&mut self) {
+        self.settle();
+        let misplaced: Vec<String> = self.value(
+            "SELECT ARRAY(SELECT message_id FROM (
+                 SELECT *, row_number() OVER (PARTITION BY order_id ORDER BY number) AS place FROM reservation) AS r
+             WHERE message_id IS DISTINCT FROM order_id || '/' || place)",
+        );
+        assert_eq!(misplaced, [""; 0], "doubled, or out of order");
+        let reservations: i64 = self.value("SELECT count(*) FROM reservation");
+        let taken: i64 = self.value(&format!("SELECT sum({STOCK} - available) FROM stock"));
+        assert_eq!([reservations, taken], [self.sent as i64; 2]);
+    }
+}

@@ -1,0 +1,18 @@
+package db.migration;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import org.flywaydb.core.api.migration.BaseJavaMigration;
+import org.flywaydb.core.api.migration.Context;
+import org.springframework.core.io.ClassPathResource;
+
+/** Installs the inbox. To upgrade it, replace inbox.sql, and add an empty subclass such as V7__UpgradeInbox. */
+public class V1__Inbox extends BaseJavaMigration {
+    @Override
+    public void migrate(Context context) throws Exception {
+        try (var statement = context.getConnection().createStatement()) {
+            statement.execute("SET LOCAL inbox_install.schema = 'inbox'");
+            statement.execute(new ClassPathResource("inbox.sql").getContentAsString(UTF_8));
+        }
+    }
+}
