@@ -85,7 +85,6 @@ pub(crate) fn stored_messages(server: &Server) -> anyhow::Result<String> {
             other: "with none",
             clients: 1,
             unit: "ms",
-            target: 0.7,
         };
         rows += &comparison.run(
             server,

@@ -35,14 +35,12 @@ pub(crate) fn single(server: &Server) -> anyhow::Result<String> {
         other: "`INSERT … ON CONFLICT DO NOTHING` into the same table",
         clients,
         unit: "/s",
-        target: 0.85,
     };
     let plain = |clients| Comparison {
         inbox: "`inbox_claim` for a plain consumer",
         other: "the same `INSERT` into one table, which you have to clean up",
         clients,
         unit: "/s",
-        target: 0.85,
     };
     Ok(compare(sequenced(1), SEQUENCED_CLAIM, SEQUENCED_INSERT)?
         + &compare(sequenced(4), SEQUENCED_CLAIM, SEQUENCED_INSERT)?
@@ -105,21 +103,20 @@ pub(crate) fn batches(server: &Server) -> anyhow::Result<String> {
         "{new_ids}INSERT INTO one_table (consumer, message_id) VALUES {} ON CONFLICT DO NOTHING;",
         rows.join(", ")
     );
-    let comparison = |clients, other, target| Comparison {
+    let comparison = |clients, other| Comparison {
         inbox: "`inbox_claim_batch`, 100 messages",
         other,
         clients,
         unit: "/s",
-        target,
     };
     let run = |script: &str, clients, messages| server.pgbench(script, clients, messages);
-    let mut table = comparison(1, "`inbox_claim`", 12.0).run(
+    let mut table = comparison(1, "`inbox_claim`").run(
         server,
         [&mut || run(&batch, 1, BATCH), &mut || run(&single, 1, 1)],
     )?;
     for clients in [1, 4, 16] {
         let inserts = "one `INSERT` of 100 rows, which you have to clean up";
-        table += &comparison(clients, inserts, 0.95).run(
+        table += &comparison(clients, inserts).run(
             server,
             [&mut || run(&batch, clients, BATCH), &mut || {
                 run(&insert, clients, BATCH)

@@ -127,7 +127,6 @@ pub(crate) fn processing(server: &Server) -> anyhow::Result<String> {
         other: "`process`",
         clients: 1,
         unit: "/s",
-        target: 6.0,
     };
     comparison.run(
         server,
@@ -148,7 +147,7 @@ pub(crate) fn latency(server: &Server) -> anyhow::Result<String> {
     Ok(format!(
         "\nIf {RATE} messages arrive each second, the Rust client commits half of them within \
          {median:.1} ms, 95 % within {p95:.1} ms and 99 % within {p99:.1} ms, over {CONNECTIONS} \
-         connections. The target for 95 % is 10 ms.\n"
+         connections.\n"
     ))
 }
 

@@ -13,13 +13,11 @@ pub(crate) struct Comparison<'a> {
     pub(crate) clients: u32,
     /// `/s` for messages a second, or `ms`.
     pub(crate) unit: &'a str,
-    /// How many times as fast as the other side the inbox should be.
-    pub(crate) target: f64,
 }
 
 pub(crate) const HEADER: &str = "
-| call | compared with | clients | inbox | other | ratio | target |
-|---|---|--:|--:|--:|---|---|
+| call | compared with | clients | inbox | other | ratio |
+|---|---|--:|--:|--:|---|
 ";
 
 impl Comparison<'_> {
@@ -38,11 +36,10 @@ impl Comparison<'_> {
             other,
             clients,
             unit,
-            target,
         } = self;
         Ok(format!(
             "| {inbox} | {other} | {clients} | {ours:.0} {unit} | {others:.0} {unit} \
-             | {ratio:.2} ({smallest:.2} to {largest:.2}) | {target} |\n"
+             | {ratio:.2} ({smallest:.2} to {largest:.2}) |\n"
         ))
     }
 }

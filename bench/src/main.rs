@@ -15,6 +15,7 @@ mod queue;
 mod receive;
 mod rotation;
 mod server;
+mod single;
 mod sustained;
 mod workers;
 mod workload;
@@ -54,7 +55,8 @@ struct Options {
 type Benchmark = fn(&Server) -> anyhow::Result<String>;
 
 /// These create their own databases.
-const END_TO_END: [(&str, Benchmark); 5] = [
+const END_TO_END: [(&str, Benchmark); 6] = [
+    ("single", single::table),
     ("network", network::table),
     ("queue", queue::table),
     ("workers", workers::slow_handler),

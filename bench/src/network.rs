@@ -38,27 +38,27 @@ enum Way {
     Drain,
 }
 
-/// Label, edition, consumer, way, and the target for the ratio.
-type Case = (&'static str, &'static str, &'static str, Way, &'static str);
+/// Label, edition, consumer and way.
+type Case = (&'static str, &'static str, &'static str, Way);
 
 #[rustfmt::skip]
 const CASES: [Case; 16] = [
-    ("hand-written batch, unordered",  EXTENSION, "plain",      Way::ByHand,         ""),
-    ("`process`, arrival",             EXTENSION, "arrival",    Way::Single,         ""),
-    ("`process_batch`, `Consumer::plain`", EXTENSION, "plain",  Way::ClaimBatch,     "1"),
-    ("plain, `Consumer::new`",         EXTENSION, "plain",      Way::Batch,          ""),
-    ("arrival",                        EXTENSION, "arrival",    Way::Batch,          "0.7"),
-    ("arrival, `Consumer::sequence`",  EXTENSION, "arrival",    Way::ReceiveBatch,   "0.7"),
-    ("arrival, `inbox.sql`",           INBOX_SQL, "arrival",    Way::Batch,          "0.5"),
-    ("position",                       EXTENSION, "position",   Way::Batch,          "0.4"),
-    ("position, `inbox.sql`",          INBOX_SQL, "position",   Way::Batch,          "0.4"),
-    ("conditions",                     EXTENSION, "conditions", Way::Batch,          "0.4"),
-    ("conditions, `inbox.sql`",        INBOX_SQL, "conditions", Way::Batch,          "0.4"),
-    ("arrival, 1% fail, named",        EXTENSION, "arrival",    Way::NamedFailure,   "0.25"),
-    ("arrival, 1% fail, unnamed",      EXTENSION, "arrival",    Way::UnnamedFailure, "0.06"),
-    ("draining 1,000 behind a failure", EXTENSION, "arrival",   Way::Drain,          "0.2"),
-    ("arrival, packed claims",         EXTENSION, "arrival",    Way::Packed,         ""),
-    ("arrival, packed, `inbox.sql`",   INBOX_SQL, "arrival",    Way::Packed,         ""),
+    ("hand-written batch, unordered",  EXTENSION, "plain",      Way::ByHand),
+    ("`process`, arrival",             EXTENSION, "arrival",    Way::Single),
+    ("`process_batch`, `Consumer::plain`", EXTENSION, "plain",  Way::ClaimBatch),
+    ("plain, `Consumer::new`",         EXTENSION, "plain",      Way::Batch),
+    ("arrival",                        EXTENSION, "arrival",    Way::Batch),
+    ("arrival, `Consumer::sequence`",  EXTENSION, "arrival",    Way::ReceiveBatch),
+    ("arrival, `inbox.sql`",           INBOX_SQL, "arrival",    Way::Batch),
+    ("position",                       EXTENSION, "position",   Way::Batch),
+    ("position, `inbox.sql`",          INBOX_SQL, "position",   Way::Batch),
+    ("conditions",                     EXTENSION, "conditions", Way::Batch),
+    ("conditions, `inbox.sql`",        INBOX_SQL, "conditions", Way::Batch),
+    ("arrival; 1% fail, and the handler says which",        EXTENSION, "arrival",    Way::NamedFailure),
+    ("arrival; 1% fail, and the handler does not say which",      EXTENSION, "arrival",    Way::UnnamedFailure),
+    ("draining 1,000 behind a failure", EXTENSION, "arrival",   Way::Drain),
+    ("arrival, packed claims",         EXTENSION, "arrival",    Way::Packed),
+    ("arrival, packed, `inbox.sql`",   INBOX_SQL, "arrival",    Way::Packed),
 ];
 
 /// A case with a database of its own, and what was measured so far.
@@ -76,7 +76,7 @@ struct Row {
 
 impl Row {
     fn new(server: &Server, number: usize) -> anyhow::Result<Self> {
-        let (_, edition, name, way, _) = CASES[number];
+        let (_, edition, name, way) = CASES[number];
         let database = format!("network_{number}");
         let mut owner = workload::create(server, &database, edition)?;
         owner.execute("CREATE TABLE one_table (LIKE inbox_claim_0 INCLUDING ALL)")?;
@@ -200,18 +200,18 @@ pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
     let rates = turns(server.rounds, rows.len(), |row| rows[row].measure())?;
     let mut table = "
-| | messages/s | round trips/message | ratio | target |
-|---|--:|--:|--:|--:|
+| | messages/s | round trips/message | ratio |
+|---|--:|--:|--:|
 "
     .to_owned();
-    for ((row, own), (label, .., target)) in rows.iter_mut().zip(&rates).zip(CASES) {
+    for ((row, own), (label, ..)) in rows.iter_mut().zip(&rates).zip(CASES) {
         workload::verify(&mut row.session, row.processed)?;
         let rate = quantile(&mut own.clone(), 0.5);
         let round_trips = row.round_trips as f64 / row.messages as f64;
         let ratio = median_ratio(own, &rates[0]);
         writeln!(
             table,
-            "| {label} | {rate:.0} | {round_trips:.2} | {ratio:.2} | {target} |"
+            "| {label} | {rate:.0} | {round_trips:.2} | {ratio:.2} |"
         )?;
     }
     Ok(table)

@@ -33,10 +33,10 @@ pub(crate) fn all(server: &Server) -> anyhow::Result<String> {
     server.connect()?.execute(SET_UP)?;
     let claim = script("SELECT inbox_claim('billing', :id::text);");
     let mut rows = String::new();
-    for (ordering, position, target) in [
-        ("arrival", "", 0.95),
-        ("position", ", \"position\" => {n}", 0.75),
-        ("conditions", "", 0.75),
+    for (ordering, position) in [
+        ("arrival", ""),
+        ("position", ", \"position\" => {n}"),
+        ("conditions", ""),
     ] {
         let receive = script(&format!(
             "SELECT decision, released FROM inbox_receive('by {ordering}', :id::text, :context::text{position});"
@@ -47,7 +47,6 @@ pub(crate) fn all(server: &Server) -> anyhow::Result<String> {
                 other: "`inbox_claim`",
                 clients,
                 unit: "/s",
-                target,
             };
             let run = |script| server.pgbench(script, clients, MESSAGES);
             rows += &comparison.run(server, [&mut || run(&receive), &mut || run(&claim)])?;

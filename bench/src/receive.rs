@@ -102,18 +102,17 @@ pub(crate) fn in_order(server: &Server) -> anyhow::Result<String> {
         "SELECT inbox_declare_sequence('steps', '30 days', '[{declaration}]')"
     ))?;
 
-    let compare = |clients, target| {
+    let compare = |clients| {
         let comparison = Comparison {
             inbox: "`inbox_receive`, messages in order",
             other: "look up, claim, look up, store and release in five transactions",
             clients,
             unit: "/s",
-            target,
         };
         let run = |script| server.pgbench(script, clients, TYPES);
         comparison.run(server, [&mut || run(&inbox), &mut || run(&usual)])
     };
-    let rows = compare(1, 4.0)? + &compare(4, 2.0)?;
+    let rows = compare(1)? + &compare(4)?;
     let stored = session.number("SELECT count(*) FROM sequenced_message")?;
     ensure!(
         stored == 0,

@@ -36,7 +36,6 @@ pub(crate) fn expired_claims(server: &Server) -> anyhow::Result<String> {
         other: "`DELETE`",
         clients: 1,
         unit: "ms",
-        target: 20.0,
     };
     comparison.run(server, [&mut rotate, &mut delete])
 }

@@ -159,7 +159,7 @@ impl Run {
 
     fn table(&self) -> anyhow::Result<String> {
         let mut table = "
-| until | median | p95 (target 45 ms) | peak backlog | client memory |
+| until | median | p95 | peak backlog | client memory |
 |--:|--:|--:|--:|--:|
 "
         .to_owned();

@@ -90,6 +90,6 @@ pub(crate) fn slow_handler(server: &Server) -> anyhow::Result<String> {
     let rate = quantile(&mut rates[1], 0.5);
     Ok(format!(
         "\nWith a {WAIT:?} handler, one feeder and {WORKERS} workers process {rate:.0} messages/s \
-         in order: {ratio:.1} times the rate of `process` (target 15).\n"
+         in order: {ratio:.1} times the rate of `process`.\n"
     ))
 }
