@@ -3,8 +3,7 @@
 use std::collections::HashMap;
 
 use anyhow::{Context, ensure};
-use sequential_inbox_client::inbox::{self, Decision};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, Transaction};
 
 use crate::files::Event;
 
@@ -13,6 +12,10 @@ const READ_TIME: &str = "
     SELECT extract(epoch FROM $1::text::timestamptz)::float8 WHERE $1 ~ '^[0-9]{4}[-/]'";
 
 const FORMAT_TIME: &str = "SELECT justify_hours(make_interval(secs => $1))::text";
+
+const TAKE: &str = "SELECT inbox_take('orders', $1::text, $2::text, '{}', $3)";
+
+const POLL: &str = "SELECT type, id FROM inbox_poll('orders', contexts => ARRAY[$1::text])";
 
 const WAITING: &str = "
     SELECT format('%s: %s waits for %s', context_id, idempotence_id, array_to_string(waits_for, ', '))
@@ -44,44 +47,35 @@ pub(crate) async fn report(client: &mut Client, events: &mut [Event]) -> anyhow:
     events.sort_by(|one, other| time_of(one).total_cmp(&time_of(other)));
 
     let transaction = client.transaction().await?;
-    let (mut duplicates, mut early) = (0, HashMap::new());
+    let (mut first_events, mut early) = (HashMap::new(), 0);
     let (mut longest, mut who) = (0.0, String::new());
     for event in &*events {
         let (line, message) = (event.line, &event.message);
-        let received = inbox::receive(message).run(&transaction).await;
-        let received = received.with_context(|| format!("line {line}"))?;
-        match received.decision {
-            Decision::Duplicate => {
-                let reason = received.reason.unwrap_or_default();
-                ensure!(
-                    reason.is_empty(),
-                    "line {line}: {} has the id of another message: {reason}",
-                    message.id
-                );
-                duplicates += 1;
-            }
-            Decision::Buffered => {
-                early.insert((message.message_type.clone(), message.id.clone()), event);
-            }
-            _ => {}
+        let key = (message.message_type.to_string(), message.id.to_string());
+        let context = message.context.as_deref().unwrap_or_default();
+        let is_taken = take(&transaction, &key, context).await;
+        let is_taken = is_taken.with_context(|| format!("line {line}"))?;
+        let first: &Event = first_events.entry(key).or_insert(event);
+        ensure!(
+            first.message.context == message.context,
+            "line {line}: {} has the id of the message in line {}, but another context",
+            message.id,
+            first.line
+        );
+        if !is_taken {
+            early += usize::from(first.line == line);
+            continue;
         }
-        let mut released = received.instance.filter(|_| received.released);
-        while let Some(instance) = released {
-            let next = inbox::next("orders", Some(instance))
-                .run(&transaction)
-                .await?;
-            let Some(next) = next else { break };
-            let stored = next.message;
-            if let Some(first) = early.get(&(stored.message_type, stored.id)) {
-                let wait = time_of(event) - time_of(first);
-                if wait > longest {
-                    longest = wait;
-                    who = format!("{}, line {}", first.message.id, first.line);
-                }
+        for released in take_released(&transaction, context).await? {
+            if let Some(first) = first_events.get(&released)
+                && time_of(event) - time_of(first) > longest
+            {
+                longest = time_of(event) - time_of(first);
+                who = format!("{}, line {}", first.message.id, first.line);
             }
-            released = next.released;
         }
     }
+    let duplicates = events.len() - first_events.len();
     let waiting = transaction.query(WAITING, &[]).await?;
     let longest = if has_time {
         let row = transaction.query_one(FORMAT_TIME, &[&longest]).await?;
@@ -94,7 +88,7 @@ pub(crate) async fn report(client: &mut Client, events: &mut [Event]) -> anyhow:
     println!("\nIn the order in which they arrived:");
     println!("{:<28}{:>6}", "messages", events.len());
     println!("{:<28}{duplicates:>6}", "duplicates");
-    println!("{:<28}{:>6}", "arrived too early", early.len());
+    println!("{:<28}{early:>6}", "arrived too early");
     println!("{:<28}{:>6}", "gaps: wait to the end", waiting.len());
     if !who.is_empty() {
         println!("{:<28}{longest:>6} ({who})", "longest wait");
@@ -103,4 +97,35 @@ pub(crate) async fn report(client: &mut Client, events: &mut [Event]) -> anyhow:
         println!("  {}", line.get::<_, String>(0));
     }
     Ok(())
+}
+
+/// The type and the id of a message.
+type Key = (String, String);
+
+async fn take(
+    transaction: &Transaction<'_>,
+    (message_type, id): &Key,
+    context: &str,
+) -> anyhow::Result<bool> {
+    let row = transaction
+        .query_one(TAKE, &[id, &context, message_type])
+        .await?;
+    Ok(row.get(0))
+}
+
+/// Takes the stored messages of a context whose turn has come, and returns them.
+async fn take_released(transaction: &Transaction<'_>, context: &str) -> anyhow::Result<Vec<Key>> {
+    let mut taken = Vec::new();
+    loop {
+        let polled = transaction.query(POLL, &[&context]).await?;
+        if polled.is_empty() {
+            return Ok(taken);
+        }
+        for row in polled {
+            let key = (row.get(0), row.get(1));
+            if take(transaction, &key, context).await? {
+                taken.push(key);
+            }
+        }
+    }
 }

@@ -90,7 +90,7 @@ async fn run(cluster: &Cluster, client: &Client, broker: &Broker) -> anyhow::Res
     let stop = CancellationToken::new();
     let service = Service {
         database: format!("{} application_name=service", cluster.dsn()),
-        orders: Consumer::sequence("orders")
+        orders: Consumer::new("orders")
             .retry_after(Duration::from_millis(100))
             .lease(Duration::from_secs(1))
             .stop_with(stop.clone()),
@@ -125,8 +125,7 @@ async fn report(client: &Client, stream: &Stream, broker: &Broker) -> anyhow::Re
     let tally = broker.tally.lock().await;
     for (what, number) in [
         ("deliveries", tally.deliveries),
-        ("duplicates skipped", tally.duplicates),
-        ("stored until their turn", tally.stored),
+        ("duplicate, or too early", tally.not_taken),
         ("handlers failed and retried", tally.failures),
         ("database sessions killed", tally.kills),
         ("effects", effects as usize),

@@ -27,12 +27,8 @@ impl Service {
                 .await;
             let mut tally = broker.tally.lock().await;
             match result {
-                // The broker can forget the message.
-                Ok(outcome) => match outcome.status {
-                    Status::Duplicate => tally.duplicates += 1,
-                    Status::Buffered => tally.stored += 1,
-                    _ => {}
-                },
+                // The broker can forget the message: it is processed, a duplicate, or stored until its turn.
+                Ok(outcome) => tally.not_taken += usize::from(outcome.status == Status::NotTaken),
                 // The handler failed. The inbox has stored the message, and `retry` processes it.
                 Err(error) if error.is_stored() => {}
                 // For example, the session was killed. The message may be committed or not, so the
@@ -43,7 +39,7 @@ impl Service {
         Ok(())
     }
 
-    /// Retries failed messages, and processes what killed sessions have left behind.
+    /// Polls the stored messages: those that have failed, or arrived too early.
     pub(crate) async fn retry(&self, broker: &Broker) -> anyhow::Result<()> {
         loop {
             let mut client = self.connect().await?;

@@ -167,8 +167,7 @@ fn text(value: &Value) -> String {
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) deliveries: usize,
-    pub(crate) duplicates: usize,
-    pub(crate) stored: usize,
+    pub(crate) not_taken: usize,
     pub(crate) failures: usize,
     pub(crate) kills: usize,
 }
