@@ -211,16 +211,9 @@ fn require_counters() {
     }
 }
 
-/// `_inbox_count(kind, name, event)`
+/// `_inbox_count(kind, name, event, n)`
 #[pg_extern(sql = false)]
-fn inbox_count_3(kind: &str, name: &str, event: &str) -> String {
-    inbox_count_many_5(kind, name, event, 1);
-    event.to_owned()
-}
-
-/// `_inbox_count_many(kind, name, event, n)`
-#[pg_extern(sql = false)]
-fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
+pub fn inbox_count_6(kind: &str, name: &str, event: &str, number: i64) -> String {
     if name.len() > NAME_BYTES {
         raise(
             PgSqlErrorCode::ERRCODE_STRING_DATA_RIGHT_TRUNCATION,
@@ -251,6 +244,7 @@ fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
         _ => Counter::Failed,
     };
     count(kind, name, counter, number.max(0) as usize);
+    event.to_owned()
 }
 
 /// `inbox_stat_counters(missing_ok)`

@@ -95,13 +95,10 @@ LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_may_be_complete_3_wrapper';
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
 LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'inbox_parameter_4_wrapper';
 
--- Counts an event in inbox_stat and returns it. The decisions of inbox_receive() are such events.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
-LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_3_wrapper';
-
--- Counts an event n times. The results of inbox_claim() are the events claimed and claim_duplicate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
-LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_many_5_wrapper';
+-- Counts an event n times in inbox_stat, and returns it. The decisions of inbox_receive() are such events, and the
+-- results of inbox_claim() are claimed and claim_duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text, n bigint DEFAULT 1) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_6_wrapper';
 
 -- Counts in inbox_stat the messages of a batch that will wait for another transaction. Their wait lasts until
 -- _inbox_end_waits(), or until an error. Expects the lock of the declarations, and takes the gate of the ring.

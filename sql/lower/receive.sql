@@ -130,10 +130,12 @@ BEGIN
     sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
         FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
     IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        PERFORM @extschema@._inbox_begin_waits('receive', sequences[1], message_types, idempotence_ids, context_ids);
         SELECT b.results, b.instances INTO results, instances
         FROM @extschema@._inbox_run_batch(
             @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids,
             positions, NULL, NULL, NULL, NULL) AS b;
+        PERFORM @extschema@._inbox_end_waits();
     END IF;
     rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
     RETURN QUERY

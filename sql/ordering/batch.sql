@@ -201,8 +201,8 @@ BEGIN
         FROM deleted d GROUP BY d.message_type
     LOOP
         PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since);
-        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys));
-        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+        PERFORM @extschema@._inbox_count(kind, taken.type, 'released', cardinality(taken.keys));
+        PERFORM @extschema@._inbox_count(kind, taken.type, 'retried', taken.retries);
     END LOOP;
 END $$;
 

@@ -254,6 +254,7 @@ BEGIN
         SELECT DISTINCT unnest(
             (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
+    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, ids, contexts);
     results := (@extschema@._inbox_run_batch(
         declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
         labels, payloads, message_keys, headers)).results;
@@ -265,6 +266,7 @@ BEGIN
             declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
             labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
     END LOOP;
+    PERFORM @extschema@._inbox_end_waits();
     RETURN results;
 END $$;
 

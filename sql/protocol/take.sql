@@ -5,11 +5,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
 RETURNS text
 LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
-    PERFORM @extschema@._inbox_count_many(
-        CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE
-            WHEN @extschema@._inbox_is_valid_key(type, type) THEN type
-        END,
+    ignored := @extschema@._inbox_count(
+        CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END,
+        CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END,
         messages);
     RETURN decision;

@@ -2,11 +2,8 @@
 -- UTF-8.
 
 -- There are no statistics.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text, n bigint DEFAULT 1) RETURNS text
 LANGUAGE sql RETURN event;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
-LANGUAGE plpgsql AS $$ BEGIN END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
     intent text, sequence text, types text[], keys text[], contexts text[])

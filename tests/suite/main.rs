@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod batches;
+mod budgets;
 mod compiled_take;
 mod faults;
 mod guard;

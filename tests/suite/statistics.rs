@@ -124,6 +124,10 @@ const WAITS: &[(&str, u32, &str, &str)] = &[
     ("numbers", 1, "inbox_take('numbers', '1', 'c', 'p', NULL, 1), inbox_done()", ""),
     ("numbers", 1, "inbox_take('numbers', '2', 'c', 'p', NULL, 2), inbox_done()", "inbox_take('numbers', '3', 'c', 'p', NULL, 3), inbox_done()"),
     ("placed", 1, "inbox_take('order', 'x', 'c', 'p', 'placed'), inbox_done()", "inbox_take('order', 'y', 'c', 'p', 'placed'), inbox_done()"),
+    ("billing", 2, "inbox_take_batch('billing', '{a,b}', NULL, '{p,p}'), inbox_done()", "inbox_take_batch('billing', '{a,b,c}', NULL, '{p,p,p}'), inbox_done()"),
+    ("billing", 2, "inbox_put_batch('billing', '{d,e}', NULL, '{p,p}')", ""),
+    ("line", 2, "inbox_take_batch('line', '{a,b}', '{c,d}', '{p,p}'), inbox_done()", ""),
+    ("placed", 2, "inbox_receive('placed', 'z', 'c')", "inbox_receive_batch('{placed,placed,placed}', '{a,b,c}', '{c,c,d}')"),
 ];
 
 #[test]

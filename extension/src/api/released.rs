@@ -9,6 +9,7 @@ use super::receive::{in_order, receive};
 use crate::base::Script;
 use crate::base::spi::{Db, raise};
 use crate::ordering::instances::Instances;
+use crate::statistics::inbox_count_6;
 
 #[unsafe(no_mangle)]
 #[pg_guard]
@@ -20,6 +21,12 @@ extern "C-unwind" fn inbox_receive_5_wrapper(call: pg_sys::FunctionCallInfo) -> 
 #[unsafe(no_mangle)]
 extern "C" fn pg_finfo_inbox_receive_5_wrapper() -> &'static pg_sys::Pg_finfo_record {
     &CONVENTION
+}
+
+/// `_inbox_count_many(kind, name, event, n)`
+#[pg_extern(sql = false)]
+fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
+    inbox_count_6(kind, name, event, number);
 }
 
 #[pg_extern(sql = false)]
@@ -116,6 +123,12 @@ fn inbox_claim_batch_3(
     call: pg_sys::FunctionCallInfo,
 ) -> Vec<bool> {
     claim_batch(Script::V3, consumer, ids, call)
+}
+
+/// `_inbox_count(kind, name, event)`
+#[pg_extern(sql = false)]
+fn inbox_count_3(kind: &str, name: &str, event: &str) -> String {
+    inbox_count_6(kind, name, event, 1)
 }
 
 /// `_inbox_receive_in_order(type, key, context, place)`. Its caller relies on the lock, even if this returns NULL.

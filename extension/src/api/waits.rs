@@ -92,6 +92,9 @@ fn inbox_begin_waits_6(
             .flat_map(Array::iter)
             .zip(ids.iter().flat_map(Array::iter));
         let messages = keys.map(|(name, id)| [name, id, contexts.next().flatten()]);
+        // `inbox_receive` claims nothing without a context.
+        let messages =
+            messages.filter(|[.., context]| context.is_some() || intent != Some("receive"));
         begin(
             &Forecast::new(inbox, sequence.as_ref(), intent != Some("put")),
             messages,
