@@ -301,8 +301,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_processed_types(bigint, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_may_be_complete(bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_parameter(text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_count(text, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_count_many(text, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_count(text, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_begin_waits(text, text, text[], text[], text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_waits()']),
     ('internal', 'any', 'extension', ARRAY['_inbox_check_dump(regclass)']),
@@ -4605,7 +4604,8 @@ BEGIN
     WHEN 'arrival' THEN
         place := coalesce(
             place, CASE WHEN instance.id IS NOT NULL THEN @extschema@._inbox_end_of_line(instance.id) END);
-        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        IF (place > 1 AND instance.state = 'OPEN') IS TRUE     -- NULL would not spare the lookup
+            AND @extschema@._inbox_first_in_line(declared, instance.id) < place
         THEN
             reason := 'waits for an earlier message of its context';
         END IF;
@@ -5453,8 +5453,8 @@ BEGIN
         FROM deleted d GROUP BY d.message_type
     LOOP
         PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since);
-        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'released', cardinality(taken.keys));
-        PERFORM @extschema@._inbox_count_many(kind, taken.type, 'retried', taken.retries);
+        PERFORM @extschema@._inbox_count(kind, taken.type, 'released', cardinality(taken.keys));
+        PERFORM @extschema@._inbox_count(kind, taken.type, 'retried', taken.retries);
     END LOOP;
 END $$;
 
@@ -6204,11 +6204,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
 RETURNS text
 LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
-    PERFORM @extschema@._inbox_count_many(
-        CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END, CASE
-            WHEN @extschema@._inbox_is_valid_key(type, type) THEN type
-        END,
+    ignored := @extschema@._inbox_count(
+        CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END,
+        CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
         CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END,
         messages);
     RETURN decision;
@@ -6782,6 +6783,7 @@ BEGIN
         SELECT DISTINCT unnest(
             (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
+    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, ids, contexts);
     results := (@extschema@._inbox_run_batch(
         declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
         labels, payloads, message_keys, headers)).results;
@@ -6793,6 +6795,7 @@ BEGIN
             declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
             labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
     END LOOP;
+    PERFORM @extschema@._inbox_end_waits();
     RETURN results;
 END $$;
 
@@ -7472,10 +7475,12 @@ BEGIN
     sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
         FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
     IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        PERFORM @extschema@._inbox_begin_waits('receive', sequences[1], message_types, idempotence_ids, context_ids);
         SELECT b.results, b.instances INTO results, instances
         FROM @extschema@._inbox_run_batch(
             @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids,
             positions, NULL, NULL, NULL, NULL) AS b;
+        PERFORM @extschema@._inbox_end_waits();
     END IF;
     rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
     RETURN QUERY
@@ -8625,11 +8630,8 @@ COMMENT ON PROCEDURE @extschema@.inbox_run_housekeeping IS
 -- UTF-8.
 
 -- There are no statistics.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text, n bigint DEFAULT 1) RETURNS text
 LANGUAGE sql RETURN event;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_many(kind text, name text, event text, n bigint) RETURNS void
-LANGUAGE plpgsql AS $$ BEGIN END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
     intent text, sequence text, types text[], keys text[], contexts text[])

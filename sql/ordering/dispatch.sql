@@ -34,7 +34,8 @@ BEGIN
     WHEN 'arrival' THEN
         place := coalesce(
             place, CASE WHEN instance.id IS NOT NULL THEN @extschema@._inbox_end_of_line(instance.id) END);
-        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        IF (place > 1 AND instance.state = 'OPEN') IS TRUE     -- NULL would not spare the lookup
+            AND @extschema@._inbox_first_in_line(declared, instance.id) < place
         THEN
             reason := 'waits for an earlier message of its context';
         END IF;
