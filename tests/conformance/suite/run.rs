@@ -115,15 +115,6 @@ impl Run {
         );
     }
 
-    /// A lease also moves the time at which its message is due.
-    fn expire_leases(&mut self) {
-        self.execute(
-            "UPDATE inbox.sequenced_message
-             SET leased_until = now(), next_attempt_at = CASE WHEN next_attempt_at > now() THEN now() ELSE next_attempt_at END
-             WHERE leased_until > now()",
-        );
-    }
-
     /// Repeats a command until it succeeds. Leases expire only after an interruption.
     pub fn insist(&mut self, command: &str, message: &Message) {
         loop {
@@ -134,7 +125,7 @@ impl Run {
             println!("  {command}: {answer:?}");
             self.interruptions += 1;
             assert!(self.interruptions < 10, "{message:?} blocks the consumer");
-            self.expire_leases();
+            self.execute("UPDATE inbox.sequenced_message SET leased_until = now() WHERE leased_until > now()");
         }
     }
 
