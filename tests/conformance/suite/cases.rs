@@ -60,12 +60,18 @@ pub fn all(run: &mut Run) {
     if run.example != Example::Rust {
         check!(run, ["arrival"], failures_are_logged);
     }
-    if run.example.is_complete() {
+    if run.example.is_complete() || run.example == Example::Rust {
         check!(
             run,
             ["plain", "arrival"],
             complete::permanent_error,
-            complete::postponement,
+            complete::postponement
+        );
+    }
+    if run.example.is_complete() {
+        check!(
+            run,
+            ["plain", "arrival"],
             complete::headers_and_key,
             complete::text_payloads,
             complete::put,
