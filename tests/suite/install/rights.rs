@@ -284,3 +284,42 @@ fn g13_the_upgrade_script_for_citus_keeps_all_rights() {
         assert_rights(&database, &new_with_roles(INBOX_SQL), release.version);
     }
 }
+
+#[test]
+fn g13_roles_with_grants_on_all_objects_can_use_the_new_ones() {
+    for release in released_extensions()
+        .skip(3)
+        .chain(released_files(INBOX_SQL))
+    {
+        let database = installed(&release.install);
+        database.execute(
+            "GRANT USAGE ON SCHEMA inbox TO app, single;
+             GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA inbox TO app;
+             GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA inbox TO app;
+             GRANT SELECT ON ALL TABLES IN SCHEMA inbox TO single",
+        );
+        database.execute(release.upgrade);
+        database.execute(
+            r#"SET ROLE app;
+            SELECT inbox_declare_sequence('orders', messages => '[{"type": "a"}]');
+            SELECT inbox_declare_sequence('orders', messages => '[{"type": "b"}]');
+            SELECT inbox_pause('orders'), inbox_resume('orders');
+            SELECT inbox_postpone('billing', 'm', payload => 'x', delay => '0');
+            SELECT inbox_take('billing', id), inbox_done() FROM inbox_poll('billing');
+            SELECT inbox_drop_sequence('orders');
+            TABLE inbox_messages; TABLE inbox_settings"#,
+        );
+        let unreadable = "SELECT relname::text FROM pg_class WHERE relnamespace = 'inbox'::regnamespace
+            AND (relkind = 'r' OR relkind = 'v' AND relname !~ '^_') AND NOT has_table_privilege('single', oid, 'SELECT')";
+        assert_eq!(lines(&database, unreadable), [].into());
+        let public = "grantee = 0 AND name !~ '^_inbox_(check_dump|read_|default_settings|.*_retention|is_stream)'";
+        database.execute(release.upgrade);
+        assert_eq!(
+            Vec::from_iter(rights(&database, public)),
+            ["- EXECUTE inbox_done() f"]
+        );
+        let too_much = "role = 'single' AND privilege_type <> 'SELECT' AND name !~ '^_inbox_.*[(]'
+            OR privilege_type = 'TRUNCATE'";
+        assert_eq!(rights(&database, too_much), [].into());
+    }
+}
