@@ -63,8 +63,12 @@ BEGIN
         IF NOT line.is_claimed THEN
             RETURN;
         END IF;
-        instance := line.instance;
         is_stored := line.is_stored;
+        IF (line.instance).id IS NULL AND line.new_line IS NOT TRUE THEN     -- nothing is in line
+            decision := 'process';
+            RETURN;
+        END IF;
+        instance := line.instance;
         decision := 'incoming';
         reason := 'waits for an earlier message of its context';
         IF line.new_line THEN     -- whoever has locked it may be waiting for this claim
@@ -78,7 +82,7 @@ BEGIN
             instance := @extschema@._inbox_settle(declared, instance);
             known := @extschema@._inbox_find_message(type, key, false);
             place := CASE WHEN known.sequence_instance_id = instance.id THEN known.position END;
-        ELSIF instance.id IS NOT NULL THEN
+        ELSE
             line.instance := @extschema@._inbox_settle_few(declared, instance);
             IF (line.instance).id IS NULL THEN
                 RETURN;

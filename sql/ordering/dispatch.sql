@@ -32,17 +32,17 @@ LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
-        place := coalesce(
-            place, CASE WHEN instance.id IS NOT NULL THEN @extschema@._inbox_end_of_line(instance.id) END);
-        IF (place > 1 AND instance.state = 'OPEN') IS TRUE     -- NULL would not spare the lookup
-            AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        place := coalesce(place, @extschema@._inbox_end_of_line(instance.id));
+        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
         THEN
             reason := 'waits for an earlier message of its context';
         END IF;
     WHEN 'conditions' THEN
         reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
     WHEN 'position' THEN
-        instance := @extschema@._inbox_position_start(declared, instance, place);
+        IF place > instance.next_position THEN
+            instance := @extschema@._inbox_position_start(declared, instance, place);
+        END IF;
         reason := @extschema@._inbox_position_conflict(declared, instance, type, key, place);
         IF reason IS NOT NULL THEN
             rejected_because := 'position_taken';

@@ -154,11 +154,12 @@ RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     next  bigint := instance.next_position;
-    done  int8multirange := CASE instance.processed_ahead
-        WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead)
-    END;
+    done  int8multirange := '{}';
     ahead int8multirange;
 BEGIN
+    IF instance.processed_ahead <> '{}' THEN
+        done := @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    END IF;
     IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
         SELECT greatest(next, processed, l.last_waiting) INTO next FROM @extschema@._inbox_line l
         WHERE l.id = instance.id;

@@ -64,8 +64,9 @@ DECLARE
 BEGIN
     is_claimed := @extschema@._inbox_insert_claim(home, type, key, instance, 'stored');
     is_stored := is_claimed AND @extschema@._inbox_is_stored(type, key);
-    is_claimed := is_claimed
-        AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    IF is_claimed AND (is_stored OR cardinality(claim_names) > 1) THEN
+        is_claimed := @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    END IF;
 END $$;
 
 -- Locks the context of a new message, takes its claim, and stores it if it has to wait. Returns the decision. If that
@@ -100,11 +101,9 @@ BEGIN
             PERFORM @extschema@._inbox_store_message(message, payload);
             RETURN 'buffered';
         END IF;
-    ELSIF intent <> 'take' THEN
-        instance := @extschema@._inbox_lock_context(declared, context);
-    END IF;
-    IF instance.id IS NOT NULL THEN
         instance := @extschema@._inbox_open_line(declared, instance);
+    ELSIF intent <> 'take' THEN
+        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
     END IF;
     verdict := @extschema@._inbox_admit(
         declared, instance, context, message.message_type, key, message.position, intent = 'take', is_stored);
@@ -120,7 +119,8 @@ BEGIN
     ELSIF verdict.decision = 'incoming' AND verdict.is_stored THEN     -- waiting for its line could deadlock
         RAISE serialization_failure USING
             MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
-    ELSIF intent = 'fail' AND verdict.decision = 'process' THEN
+    ELSIF verdict.decision = 'process' AND (intent = 'fail' OR (verdict.instance).id IS NULL AND NOT verdict.is_stored)
+    THEN
         RETURN 'process';
     END IF;
     lock := @extschema@._inbox_accept(

@@ -234,60 +234,70 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
 LANGUAGE plpgsql AS $$
 DECLARE
     key         text := message.idempotence_id;
-    has_payload boolean := message.is_tombstone IS NOT NULL;
     is_valid    boolean := (@extschema@._inbox_is_valid_key(message.message_type, key)
         AND @extschema@._inbox_is_valid_key(consumer, coalesce(context, consumer))) IS TRUE;
-    is_bound    boolean := true;
+    -- Whether it needs _inbox_validate(), and its subtransaction.
+    is_odd      boolean := is_stored OR NOT is_valid;
+    is_bound    boolean;
     is_declared boolean;
-    copy        record;
-    verdict     record;
+    result      record;
 BEGIN
-    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former);
-    IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
-        claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
-    ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL
-        AND @extschema@._inbox_is_untyped(declared) IS FALSE
+    claim_names := CASE
+        WHEN context IS NULL AND declared.name IS NULL AND NOT has_former THEN ARRAY[consumer]
+        ELSE @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former)
+    END;
+    IF is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)
+        OR context IS NULL AND declared.name IS NOT NULL
     THEN
-        is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
-            OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
-    END IF;
-    IF is_bound AND (is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)) THEN
-        copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, has_payload);
-        stored := copy.stored;
-        is_new := false;
-        IF copy.is_dead AND has_payload AND NOT copy.yields THEN
-            PERFORM @extschema@._inbox_note_resend(stored, payload);
+        IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
+            claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
+        ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL AND NOT @extschema@._inbox_is_untyped(declared)
+        THEN
+            is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
+                OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
         END IF;
-        IF stored IS NOT NULL AND NOT copy.yields THEN
-            RETURN;
+        IF is_bound IS NOT FALSE THEN
+            result := @extschema@._inbox_stored_copy(consumer, claim_names, key, message.is_tombstone IS NOT NULL);
+            stored := result.stored;
+            IF stored IS NOT NULL AND NOT result.yields THEN
+                IF result.is_dead AND message.is_tombstone IS NOT NULL THEN
+                    PERFORM @extschema@._inbox_note_resend(stored, payload);
+                END IF;
+                is_new := false;
+                RETURN;
+            END IF;
         END IF;
+        is_odd := is_odd OR stored IS NOT NULL OR is_bound IS FALSE;
     END IF;
-    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
-        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
-    END IF;
-    is_declared := context IS NULL OR coalesce(owner = consumer, @extschema@._inbox_is_untyped(declared), false)
-        OR @extschema@._inbox_check_type(consumer, message.message_type);
 
-    -- A duplicate needs neither a lock nor a payload. But a healthy line has no lock, so there the claim can tell.
     is_new := true;
-    IF is_valid AND NOT has_payload THEN
-        is_new := NOT @extschema@._inbox_is_claimed_as(claim_names, key);
-    ELSIF is_valid AND context IS NOT NULL AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared)
-    THEN
-        is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
+    IF context IS NOT NULL THEN
+        IF declared.name IS NULL AND stored IS NULL THEN
+            PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+        ELSIF owner IS DISTINCT FROM consumer THEN
+            is_declared := owner IS NULL AND @extschema@._inbox_is_untyped(declared)
+                OR @extschema@._inbox_check_type(consumer, message.message_type);
+        END IF;
+        -- A duplicate needs no lock. But neither does a healthy line, so there the claim can tell.
+        IF is_valid AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared) THEN
+            is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
+            is_odd := is_odd OR NOT is_declared
+                OR @extschema@._inbox_has_positions(declared)
+                AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE;
+        END IF;
     END IF;
-    IF is_new AND NOT has_payload THEN
-        PERFORM @extschema@._inbox_raise_no_payload();
-    ELSIF NOT (is_valid AND is_bound AND is_declared) OR is_stored OR stored IS NOT NULL
-        OR context IS NOT NULL AND @extschema@._inbox_has_positions(declared)
-            AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE
-        OR intent = 'fail' AND @extschema@._inbox_size(payload, message.message_key, message.headers) > 1048576
-    THEN
-        verdict := @extschema@._inbox_validate(
+    IF is_new AND message.is_tombstone IS NULL THEN     -- a duplicate needs no payload
+        is_new := NOT (is_valid AND @extschema@._inbox_is_claimed_as(claim_names, key));
+        IF is_new THEN
+            PERFORM @extschema@._inbox_raise_no_payload();
+        END IF;
+    END IF;
+    IF is_odd OR intent = 'fail' THEN
+        result := @extschema@._inbox_validate(
             declared, consumer, context, message, payload, is_declared, is_bound, intent = 'fail', stored, is_new);
-        stored := verdict.stored;
-        is_new := verdict.is_new;
-        problem := verdict.problem;
-        has_key := verdict.has_key;
+        stored := result.stored;
+        is_new := result.is_new;
+        problem := result.problem;
+        has_key := result.has_key;
     END IF;
 END $$;
