@@ -156,93 +156,116 @@ BEGIN
     RETURN suspect;
 END $$;
 
--- Leases each locked head, and up to this many messages that can run after it: the other READY ones of its context, or
--- else the waiting ones at the next positions. Adds them to the "leased" ones, until those have 16 MiB.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
-    declared @extschema@.sequence_type, heads bigint[], at_most integer, lease interval, INOUT leased bigint[],
-    INOUT bytes bigint)
+-- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
+-- the waiting ones at the next positions. Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
+    declared @extschema@.sequence_type, heads bigint[], at_most integer,
+    OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    now   timestamptz := clock_timestamp();
-    until timestamptz := now + lease;
-    ends  bigint[];     -- see _inbox_run_end
+    now timestamptz := clock_timestamp();
 BEGIN
-    SELECT leased || array_agg(r.id) FILTER (WHERE r.fits), array_agg(r.id) FILTER (WHERE r.fits AND r.is_end),
-        max(r.total)
-    INTO leased, ends, bytes
-    FROM (
-        SELECT m.id, bytes + sum(m.size) OVER w AS total,
-            bytes + sum(m.size) OVER w <= 16777216 OR leased = '{}' AND row_number() OVER w = 1 AS fits,
-            m.is_ready OR lead(m.is_ready, 1, true) OVER w
-                OR bytes + sum(m.size) OVER w + lead(m.size) OVER w > 16777216 AS is_end
-        FROM unnest(heads) WITH ORDINALITY AS u (id, n)
-        CROSS JOIN LATERAL (
-            SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
-                s.sequence_instance_id AS instance, s.position
-            FROM @extschema@.sequenced_message s WHERE s.id = u.id LIMIT 1) AS h
-        CROSS JOIN LATERAL (
-            SELECT h.id, h.size, true AS is_ready, 0 AS n
-            UNION ALL
-            SELECT o.id, o.size, true, o.n FROM (
-                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
-                    row_number() OVER v AS n, bool_or(s.leased_until > now OR s.leased_alone) OVER v AS stop
-                FROM @extschema@.sequenced_message s
-                WHERE s.sequence_instance_id = h.instance AND s.state = 'READY' AND s.id <> h.id
-                WINDOW v AS (ORDER BY s.position, coalesce(s.arrival_id, s.id) ROWS UNBOUNDED PRECEDING)
-                    LIMIT at_most) AS o
-            WHERE at_most > 0 AND o.stop IS NOT TRUE
-            UNION ALL
-            SELECT o.id, o.size, false, o.n FROM (
-                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size, s.position,
-                    row_number() OVER (ORDER BY s.position ROWS CURRENT ROW) AS n
-                FROM @extschema@.sequenced_message s
-                WHERE s.sequence_instance_id = h.instance AND s.state = 'WAITING' AND s.position > 0
-                  AND NOT s.leased_alone
-                LIMIT at_most) AS o
-            WHERE o.position - o.n = h.position AND at_most > 0 AND (     -- a forced message releases nothing
-                SELECT coalesce(l.next_position = h.position,
+    IF at_most = 0 THEN
+        messages := heads;
+        sizes := ARRAY(
+            SELECT (SELECT @extschema@._inbox_size(m.payload, m.message_key, m.headers)
+                FROM @extschema@.sequenced_message m WHERE m.id = h)
+            FROM unnest(heads) AS h);
+        RETURN;
+    END IF;
+    SELECT array_agg(m.id), array_agg(m.size), array_agg(m.is_ready) INTO messages, sizes, are_ready
+    FROM unnest(heads) AS u (id)
+    CROSS JOIN LATERAL (
+        SELECT o.id, o.sequence_instance_id AS instance, o.position,
+            @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size
+        FROM @extschema@.sequenced_message o WHERE o.id = u.id LIMIT 1) AS h
+    CROSS JOIN LATERAL (
+        SELECT h.id, h.size, true AS is_ready
+        UNION ALL
+        SELECT r.id, r.size, true FROM (
+            SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
+                bool_or(o.leased_until > now OR o.leased_alone) OVER (
+                    ORDER BY o.position, coalesce(o.arrival_id, o.id) ROWS UNBOUNDED PRECEDING) AS is_blocked
+            FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
+        WHERE r.is_blocked IS NOT TRUE
+        UNION ALL
+        SELECT w.id, w.size, false FROM (
+            SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
+                o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+            FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
+            LIMIT at_most) AS w
+        WHERE w.after = h.position AND (     -- a forced message releases nothing
+            SELECT coalesce(
+                    l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
-                    AND (SELECT true FROM @extschema@.sequenced_message s
-                         WHERE s.sequence_instance_id = l.id AND s.state = 'READY' AND s.id <> h.id LIMIT 1) IS NULL
-                FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m
-        WINDOW w AS (ORDER BY u.n, m.n ROWS UNBOUNDED PRECEDING)) AS r;
-    UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ends);
+                AND (SELECT true FROM @extschema@.sequenced_message o
+                     WHERE o.sequence_instance_id = l.id AND o.state = 'READY' AND o.id <> h.id LIMIT 1) IS NULL
+            FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
 END $$;
 
--- Leases a suspect, or else up to this many messages. The first round takes few contexts with long runs: that is
--- cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many
--- contexts as it takes. Locks their instances and heads.
+-- Leases a suspect, or else up to this many messages with up to 16 MiB, but at least one. The first round takes few
+-- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
+-- one fills up with as many contexts as it takes. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
+    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
     lease interval,
     max_attempts integer, backoff interval)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    types   text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
+    now     timestamptz := clock_timestamp();
+    types   text[] := @extschema@._inbox_due_types(ARRAY[name]);
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
-    until   timestamptz := clock_timestamp() + lease;
-    suspect bigint;
-    heads   bigint[];
     leased  bigint[] := '{}';
-    bytes   bigint := 0;
+    room    bigint := 16777216;
+    facts   record;
+    heads   bigint[];
+    runs    record;
+    fitting integer;
+    size    bigint;
+    until   timestamptz;
 BEGIN
-    IF declared.name IS NOT NULL THEN
+    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        (SELECT true FROM @extschema@._inbox_incoming m ORDER BY m.instance, m.arrival LIMIT 1) AS has_incoming,
+        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
+            SELECT d.due_at FROM @extschema@._inbox_due d WHERE d.message_type = t.type AND d.queue = 'LEASED'
+            ORDER BY 1 LIMIT 1
+        ) <= now) AS has_suspects
+    INTO facts;
+    IF facts.is_paused THEN
+        RETURN leased;
+    ELSIF facts.has_incoming AND declared.name IS NOT NULL THEN
         PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
     END IF;
-    suspect := @extschema@._inbox_lock_suspect(declared, consumer, types, contexts, max_attempts, backoff);
-    IF suspect IS NOT NULL THEN
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = suspect;
-        RETURN ARRAY[suspect];
+    IF facts.has_suspects THEN
+        heads := ARRAY[@extschema@._inbox_lock_suspect(declared, name, types, contexts, max_attempts, backoff)];
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = heads[1];
+        IF FOUND THEN
+            RETURN heads;
+        END IF;
     END IF;
     FOR round IN 1 .. 2 LOOP
-        heads := @extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{READY,FAILED}', wanted);
+        heads := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted);
         EXIT WHEN heads = '{}';
-        SELECT r.* INTO leased, bytes FROM @extschema@._inbox_lease_runs(
-            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1, lease, leased,
-            bytes) AS r;
-        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR bytes > 16777216;
+        runs := @extschema@._inbox_runs(
+            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1);
+        fitting := 0;
+        FOREACH size IN ARRAY runs.sizes LOOP
+            room := room - size;
+            EXIT WHEN room < 0 AND cardinality(leased) + fitting > 0;
+            fitting := fitting + 1;
+        END LOOP;
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ARRAY(  -- see _inbox_run_end
+            SELECT r.id FROM unnest(runs.messages[:fitting], runs.are_ready[:fitting], runs.are_ready[2:fitting])
+                AS r (id, is_ready, next_is_ready)
+            WHERE (r.is_ready OR r.next_is_ready) IS NOT FALSE));
+        leased := leased || runs.messages[:fitting];
+        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
         wanted := at_most - cardinality(leased);
     END LOOP;
     RETURN leased;
@@ -274,17 +297,20 @@ DECLARE
     positioned boolean := @extschema@._inbox_has_positions(declared);
     leased     bigint[];
 BEGIN
-    PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
-    PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
-    PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
-    PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
-    PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
-    PERFORM @extschema@._inbox_check_delay('lease', lease);
-    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    IF NOT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = inbox_poll.consumer) THEN
-        leased := @extschema@._inbox_lease(
-            declared, inbox_poll.consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    IF (max_messages BETWEEN 1 AND 10000 AND least(max_per_context, 1) = 1
+        AND greatest(cardinality(contexts), 0) <= 10000
+        AND max_attempts >= 1 AND lease BETWEEN '0' AND '1 year' AND backoff BETWEEN '0' AND '1 year') IS NOT TRUE
+    THEN
+        PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
+        PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
+        PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
+        PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
+        PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
+        PERFORM @extschema@._inbox_check_delay('lease', lease);
+        PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     END IF;
+    leased := @extschema@._inbox_lease(
+        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
     RETURN QUERY
         SELECT m.idempotence_id, coalesce(
                 (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id),
