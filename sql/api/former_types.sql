@@ -76,7 +76,7 @@ BEGIN
         THEN
             -- The claims of a sequence that ends last as long as their instances.
             CONTINUE WHEN is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
-                AND EXISTS (SELECT FROM @extschema@._inbox_instance_claim c WHERE c.message_type = former.message_type);
+                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type);
             DELETE FROM @extschema@.sequence_former_type f
             WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
         END IF;

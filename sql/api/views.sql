@@ -118,8 +118,8 @@ CROSS JOIN LATERAL (
     WHERE m.sequence_instance_id = i.id) AS m
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
-    FROM @extschema@._inbox_instance_claim c
-    WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
+    FROM @extschema@._inbox_processed c
+    WHERE c.instance = i.id) AS c
 -- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
 CROSS JOIN LATERAL (
     SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
@@ -192,3 +192,5 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
+
+DROP VIEW IF EXISTS @extschema@._inbox_instance_claim;     -- of 0.5.0

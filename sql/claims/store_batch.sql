@@ -179,13 +179,16 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
+    now            timestamptz := clock_timestamp();
+    ring_retention interval := @extschema@._inbox_read_setting('claim_retention');
     stream         record;
     part           record;
     more           boolean := false;
 BEGIN
     FOR stream IN
-        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor
+        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor,
+            now - greatest(ring_retention,
+                @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention)) AS before
         FROM @extschema@.sequence_type s
         LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
         LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
@@ -194,11 +197,11 @@ BEGIN
               OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
         ORDER BY 1
     LOOP
-        part := @extschema@._inbox_expire_claim_range(stream.type, '', claimed_before, batch_size);
+        part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         CONTINUE WHEN part.last IS NULL;
         part := @extschema@._inbox_expire_claim_range(
-            stream.type, coalesce(stream.cursor, part.last), claimed_before, batch_size);
+            stream.type, coalesce(stream.cursor, part.last), stream.before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
         ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;

@@ -1,10 +1,14 @@
 -- Views of the claim store. store.sql says where a claim lives.
 
--- The claims that know their instance.
-CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+-- The types that are processed in an instance, once for each message.
+CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
+SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@.sequential_inbox_idempotence c
+WHERE c.processed_at IS NOT NULL;
+
+-- Since when the retention of each claim in an instance runs.
+CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
+SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@.sequential_inbox_idempotence c;
-COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
 
 -- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
 -- the message.
@@ -21,7 +25,6 @@ WHERE c.consumer ^@ chr(1)
           IS NULL)
   AND (SELECT true FROM @extschema@.sequential_inbox_idempotence o
        WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL;
-COMMENT ON VIEW @extschema@._inbox_stream_claim IS 'internal';
 
 -- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These
 -- views call no function, so that SELECT on inbox_claims is enough to read it.
@@ -39,7 +42,6 @@ WHERE NOT c.consumer ^@ chr(1)
           IS NULL)
 UNION ALL
 SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
-COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
 
 -- Through the join, an index finds the claims of a stream by id1.
 CREATE OR REPLACE VIEW @extschema@.inbox_claims AS

@@ -10,31 +10,21 @@
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_5_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
-    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_sequenced_5_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
-    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_5_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
-    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_5_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
-    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_5_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
-    'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
 -- The library receives a message that arrives in order. In all other cases, it calls _inbox_receive().
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
@@ -43,9 +33,6 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
     OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_6_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
-    'in_flight';
 
 -- The library takes a new message that may run now. In all other cases, it calls _inbox_take_message().
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
@@ -55,9 +42,6 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
-    'for later';
 
 -- Makes COMMIT fail until inbox_done(), if a message "is_taken". Returns its argument.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
@@ -65,8 +49,6 @@ LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_guard_commit_6_wrapper';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_done_6_wrapper';
-COMMENT ON FUNCTION @extschema@.inbox_done IS
-    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 
 -- Does _inbox_find_in_ring(). NULL: SQL must do it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]

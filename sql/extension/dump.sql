@@ -32,24 +32,18 @@ BEGIN
     RETURN true;
 END $$;
 
-SELECT pg_extension_config_dump('@extschema@.inbox_setting', '');
-SELECT pg_extension_config_dump('@extschema@.inbox_paused_consumer', '');
-SELECT pg_extension_config_dump('@extschema@.sequence_type', '');
-SELECT pg_extension_config_dump('@extschema@.sequence_message_type', '');
-SELECT pg_extension_config_dump('@extschema@.sequence_former_type', '');
-SELECT pg_extension_config_dump('@extschema@.sequence_instance', '');
-SELECT pg_extension_config_dump('@extschema@.sequence_instance_id_seq', '');
-SELECT pg_extension_config_dump('@extschema@.sequential_inbox_idempotence', '');
-SELECT pg_extension_config_dump('@extschema@.sequenced_message', '');
-SELECT pg_extension_config_dump('@extschema@.sequenced_message_id_seq', '');
 SELECT pg_extension_config_dump('@extschema@.inbox_claim_ring', 'WHERE generation > 0');
-SELECT pg_extension_config_dump('@extschema@.inbox_claim_run', '');
-SELECT pg_extension_config_dump('@extschema@.inbox_claim_returned', '');
-SELECT pg_extension_config_dump('@extschema@.inbox_claim_kept', '');
 DO $$
 DECLARE
+    name   text;
     claims regclass;
 BEGIN
+    FOREACH name IN ARRAY '{inbox_setting, inbox_paused_consumer, sequence_type, sequence_message_type,
+        sequence_former_type, sequence_instance, sequence_instance_id_seq, sequential_inbox_idempotence,
+        sequenced_message, sequenced_message_id_seq, inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'::text[]
+    LOOP
+        PERFORM pg_extension_config_dump(('@extschema@.' || name)::regclass, '');
+    END LOOP;
     FOR claims IN SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE t::text ~ '[0-9]$' LOOP
         PERFORM pg_extension_config_dump(claims, format('WHERE @extschema@._inbox_check_dump(%L)', claims));
     END LOOP;

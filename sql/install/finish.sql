@@ -28,9 +28,10 @@ BEGIN
         ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
             EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
         END IF;
-        IF listed.is_internal THEN
-            EXECUTE format('COMMENT ON %s IS %L', listed.target, 'internal');
-        END IF;
+    END LOOP;
+    FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o
+        WHERE o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim' LOOP
+        EXECUTE format('COMMENT ON %s %s IS %L', listed.kind, listed.identity, 'internal');
     END LOOP;
     PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
 END $$;

@@ -14,9 +14,9 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq, _inbox_last_take_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
     ('both', 'nothing',
-        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
+        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
-    ('both', 'nothing', '{inbox_settings, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{inbox_settings, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -34,7 +34,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
         inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned,
         inbox_claim_kept,
-        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim,
+        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed, _inbox_retained,
         _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', '{inbox_paused_consumer, _inbox_due, _inbox_retries, _inbox_incoming}', NULL),

@@ -186,9 +186,8 @@ BEGIN
                     END
                     FROM (
                         SELECT CASE WHEN will_process AND (c.first_of_type -> o.type)::integer < u.n THEN true ELSE (
-                            SELECT true FROM @extschema@._inbox_instance_claim k
-                            WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
-                              AND k.processed_at IS NOT NULL LIMIT 1)
+                            SELECT true FROM @extschema@._inbox_processed k
+                            WHERE k.instance = c.instance AND k.type = o.type LIMIT 1)
                         END
                         FROM unnest((
                             SELECT t.predecessors FROM @extschema@.sequence_message_type t
@@ -228,8 +227,8 @@ BEGIN
              ORDER BY w.position, coalesce(w.arrival_id, w.id) LIMIT 1) IS NOT TRUE
             OR declared.options = '{}' AND NOT EXISTS (
                 SELECT FROM unnest(line.types) AS t (name) WHERE (
-                    SELECT true FROM @extschema@._inbox_instance_claim k
-                    WHERE k.sequence_instance_id = l.id AND k.message_type = t.name AND k.processed_at IS NOT NULL
+                    SELECT true FROM @extschema@._inbox_processed k
+                    WHERE k.instance = l.id AND k.type = t.name
                     LIMIT 1) IS NULL))
         FROM @extschema@._inbox_line l WHERE l.id = c.instance);
 END $$;
@@ -245,8 +244,7 @@ BEGIN
         WHERE NOT EXISTS (
             SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r  -- the last ones are usually missing
             WHERE (
-                SELECT true FROM @extschema@._inbox_instance_claim k
-                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r]
-                  AND k.processed_at IS NOT NULL
+                SELECT true FROM @extschema@._inbox_processed k
+                WHERE k.instance = i.id AND k.type = declared.required_types[r]
                 LIMIT 1) IS NULL));
 END $$;

@@ -62,11 +62,6 @@ SELECT i.id, i.state, i.next_position, i.processed_ahead,
      WHERE m.sequence_instance_id = i.id AND m.state < 'READY' LIMIT 1) IS TRUE AS has_undecided,
     i.name
 FROM @extschema@.sequence_instance i;
-COMMENT ON VIEW @extschema@._inbox_due IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_retries IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_incoming IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_if_all_wait(instance bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$

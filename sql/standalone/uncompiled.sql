@@ -35,13 +35,14 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
 LANGUAGE plpgsql STRICT AS $$
+#variable_conflict use_variable
 DECLARE
     type      text;
     processed text[] := '{}';
 BEGIN
     FOREACH type IN ARRAY types LOOP
-        PERFORM FROM @extschema@._inbox_instance_claim c
-        WHERE c.sequence_instance_id = instance AND c.message_type = type AND c.processed_at IS NOT NULL LIMIT 1;
+        PERFORM FROM @extschema@._inbox_processed c
+        WHERE c.instance = instance AND c.type = type LIMIT 1;
         IF FOUND THEN
             processed := array_append(processed, type);
         END IF;
@@ -54,14 +55,10 @@ LANGUAGE sql IMMUTABLE RETURN true;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_plain(consumer, message_id);
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
-    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence_id, sequence_instance_id);
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
-    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
 
 -- As an entry point it gets a generic plan. A custom plan would copy the payload.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
@@ -75,9 +72,6 @@ BEGIN
     FROM @extschema@._inbox_receive(
         message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
-    'in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
@@ -87,9 +81,6 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_take_message(
     consumer, id, context, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
-    'for later';
 
 -- Writes no row, and needs no transaction id. An assignment is not a statement for the executor, unlike PERFORM.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
@@ -145,8 +136,6 @@ BEGIN
     END IF;
     ignored := set_config('inbox.guard', 'done', true);
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_done IS
-    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
@@ -170,8 +159,6 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
 LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
-    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
     message_type text, idempotence_id text, sequence_instance_id bigint)
@@ -183,13 +170,9 @@ BEGIN
     END IF;
     RETURN @extschema@._inbox_try_claim(message_type, idempotence_id, sequence_instance_id);
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
-    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
-COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
-    'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
 -- Only the compiled library uses the filter.
 -- Access: operator.

@@ -2,32 +2,47 @@
 
 use std::{fs, path::Path};
 
-/// Returns the files of the layers from the bottom up, with their code.
-fn files() -> Vec<(&'static str, String)> {
+/// From the bottom up.
+const LAYERS: [&str; 6] = ["base", "claims", "ordering", "protocol", "lower", "api"];
+
+/// The views through which the layers between `claims` and `api` may ask about claims.
+const STORE_VIEWS: [&str; 2] = ["_inbox_processed", "_inbox_retained"];
+
+/// Returns the files of these layers in the order of their installation, with their code.
+fn files(layers: &[&str]) -> Vec<(&'static str, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let code = |file| {
         let text = fs::read_to_string(root.join(file)).unwrap();
         let lines = text.lines().filter_map(|line| line.split("--").next());
         (file, lines.collect::<Vec<_>>().join("\n"))
     };
-    let in_layer = |layer| {
+    let in_layer = |layer: &&str| {
+        let folder = format!("sql/{layer}/");
         let list = include_str!("../../sql/extension.list").lines();
-        list.filter(move |file| file.starts_with(layer))
+        let files: Vec<_> = list.filter(|file| file.starts_with(&folder)).collect();
+        assert!(!files.is_empty(), "{folder} has no file");
+        files
     };
-    let layers = ["sql/base/", "sql/claims/", "sql/ordering/", "sql/api/"];
-    let files: Vec<_> = layers.into_iter().flat_map(in_layer).map(code).collect();
-    assert!(files.len() > 30);
-    files
+    layers.iter().flat_map(in_layer).map(code).collect()
+}
+
+/// Returns the names that follow each `prefix`.
+fn names_after<'a>(prefix: &'a str, code: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_end = |it: char| !it.is_ascii_alphanumeric() && it != '_';
+    let rests = code.split(prefix).skip(1);
+    rests.filter_map(move |rest| rest.split(is_end).next())
 }
 
 #[test]
-fn a_file_only_calls_files_below_it() {
-    let files = files();
+fn a_file_only_uses_files_below_it() {
+    let files = files(&LAYERS);
     for (place, (file, code)) in files.iter().enumerate() {
-        for definition in code.split("FUNCTION @extschema@._inbox_").skip(1) {
-            let call = format!("._inbox_{}(", definition.split('(').next().unwrap());
+        let functions = names_after("REPLACE FUNCTION @extschema@.", code);
+        for name in functions.chain(names_after("REPLACE VIEW @extschema@.", code)) {
             for (below, code) in &files[..place] {
-                assert!(!code.contains(&call), "{below} calls {call}) of {file}");
+                // A call or a FROM clause, and not a name in a string.
+                let is_used = ['(', ' '].map(|next| code.contains(&format!("@.{name}{next}")));
+                assert_eq!(is_used, [false; 2], "{below} uses {name} of {file}");
             }
         }
     }
@@ -35,14 +50,28 @@ fn a_file_only_calls_files_below_it() {
 
 #[test]
 fn only_the_store_knows_where_a_claim_lives() {
-    for (file, code) in files() {
-        // The metrics report the size of each table.
-        if file.starts_with("sql/ordering/")
-            || file.starts_with("sql/api/") && !file.ends_with("/metrics.sql")
-        {
-            for secret in ["chr(1)", "sequential_inbox_idempotence", "_plain_claim"] {
-                assert!(!code.contains(secret), "{file} uses {secret}");
-            }
+    let store = files(&["claims"]);
+    let relations = store.iter().flat_map(|(_, code)| {
+        let views = names_after("REPLACE VIEW @extschema@.", code);
+        views.chain(names_after("TABLE IF NOT EXISTS @extschema@.", code))
+    });
+    let mut secrets: Vec<_> = relations.filter(|it| !STORE_VIEWS.contains(it)).collect();
+    assert!(secrets.contains(&"_inbox_plain_claim") && secrets.contains(&"inbox_claim_0"));
+    secrets.push("sequential_inbox_idempotence");
+    for (file, code) in files(&["ordering", "protocol", "lower"]) {
+        for name in names_after("@extschema@.", &code) {
+            assert!(!secrets.contains(&name), "{file} uses {name}");
+        }
+        // A view that merely shows a table would bring its columns along.
+        for secret in ["chr(1)", "processed_at", "claimed_at"] {
+            assert!(!code.contains(secret), "{file} uses {secret}");
+        }
+    }
+    // The views, metrics and checks of `api` report on claims, but leave their keys to the store.
+    for (file, code) in files(&["api"]) {
+        for secret in ["chr(1)", "sequential_inbox_idempotence", "_plain_claim"] {
+            let is_allowed = file.ends_with("/metrics.sql"); // it reports the size of each table
+            assert!(is_allowed || !code.contains(secret), "{file} uses {secret}");
         }
     }
 }

@@ -68,10 +68,11 @@ SELECT got('or_stream', 'recent', 's', 1);
 SELECT FROM inbox_housekeeping();
 SELECT idempotence_id, state, last_error, jsonb_array_length(errors) FROM sequenced_message WHERE message_type = 'or_stream' ORDER BY id;
 
--- A position stream remembers ids for its retention, if that is longer than claim_retention.
+-- The second claims that 0.5.0 made for a position stream with a long retention count for that long.
 SELECT count(got('or_long', md5(n::text), 'long', n)) FROM generate_series(1, 100) AS n;
-UPDATE sequential_inbox_idempotence SET created_at = '2000-01-01', processed_at = now() - CASE WHEN idempotence_id > 'd' THEN 91 ELSE 89 END * interval '1 day'
-    WHERE message_type = 'or_long';
+INSERT INTO sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, created_at, processed_at)
+    SELECT 'or_long', id, inbox_sequence('or_long', 'long'), '2000-01-01', now() - CASE WHEN id > 'd' THEN 91 ELSE 89 END * interval '1 day'
+    FROM generate_series(1, 100) AS n, md5(n::text) AS id;
 CALL rotate();
 CALL rotate();
 CALL rotate();
