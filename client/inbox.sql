@@ -507,8 +507,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], text[], bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_lease_runs(sequence_type, bigint[], integer, interval, bigint[], bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_as_text(bytea)']),
@@ -554,9 +553,9 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq, _inbox_last_take_seq}'),
     ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
     ('both', 'nothing',
-        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim}'),
+        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
-    ('both', 'nothing', '{inbox_settings, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{inbox_settings, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -574,7 +573,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
         inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned,
         inbox_claim_kept,
-        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_instance_claim,
+        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed, _inbox_retained,
         _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', '{inbox_paused_consumer, _inbox_due, _inbox_retries, _inbox_incoming}', NULL),
@@ -3240,13 +3239,16 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
+    now            timestamptz := clock_timestamp();
+    ring_retention interval := @extschema@._inbox_read_setting('claim_retention');
     stream         record;
     part           record;
     more           boolean := false;
 BEGIN
     FOR stream IN
-        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor
+        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor,
+            now - greatest(ring_retention,
+                @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention)) AS before
         FROM @extschema@.sequence_type s
         LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
         LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
@@ -3255,11 +3257,11 @@ BEGIN
               OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
         ORDER BY 1
     LOOP
-        part := @extschema@._inbox_expire_claim_range(stream.type, '', claimed_before, batch_size);
+        part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         CONTINUE WHEN part.last IS NULL;
         part := @extschema@._inbox_expire_claim_range(
-            stream.type, coalesce(stream.cursor, part.last), claimed_before, batch_size);
+            stream.type, coalesce(stream.cursor, part.last), stream.before, batch_size);
         more := more OR part.removed * 10 >= batch_size;
         INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
         ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;
@@ -3268,11 +3270,15 @@ BEGIN
 END $$;
 -- Views of the claim store. store.sql says where a claim lives.
 
--- The claims that know their instance.
-CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+-- The types that are processed in an instance, once for each message.
+CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
+SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@.sequential_inbox_idempotence c
+WHERE c.processed_at IS NOT NULL;
+
+-- Since when the retention of each claim in an instance runs.
+CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
+SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@.sequential_inbox_idempotence c;
-COMMENT ON VIEW @extschema@._inbox_instance_claim IS 'internal';
 
 -- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
 -- the message.
@@ -3289,7 +3295,6 @@ WHERE c.consumer ^@ chr(1)
           IS NULL)
   AND (SELECT true FROM @extschema@.sequential_inbox_idempotence o
        WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL;
-COMMENT ON VIEW @extschema@._inbox_stream_claim IS 'internal';
 
 -- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These
 -- views call no function, so that SELECT on inbox_claims is enough to read it.
@@ -3307,7 +3312,6 @@ WHERE NOT c.consumer ^@ chr(1)
           IS NULL)
 UNION ALL
 SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
-COMMENT ON VIEW @extschema@._inbox_claim IS 'internal';
 
 -- Through the join, an index finds the claims of a stream by id1.
 CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
@@ -3656,11 +3660,6 @@ SELECT i.id, i.state, i.next_position, i.processed_ahead,
      WHERE m.sequence_instance_id = i.id AND m.state < 'READY' LIMIT 1) IS TRUE AS has_undecided,
     i.name
 FROM @extschema@.sequence_instance i;
-COMMENT ON VIEW @extschema@._inbox_due IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_retries IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_incoming IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_run_end IS 'internal';
-COMMENT ON VIEW @extschema@._inbox_line IS 'internal';
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_if_all_wait(instance bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
@@ -4117,9 +4116,8 @@ BEGIN
                     END
                     FROM (
                         SELECT CASE WHEN will_process AND (c.first_of_type -> o.type)::integer < u.n THEN true ELSE (
-                            SELECT true FROM @extschema@._inbox_instance_claim k
-                            WHERE k.sequence_instance_id = c.instance AND k.message_type = o.type
-                              AND k.processed_at IS NOT NULL LIMIT 1)
+                            SELECT true FROM @extschema@._inbox_processed k
+                            WHERE k.instance = c.instance AND k.type = o.type LIMIT 1)
                         END
                         FROM unnest((
                             SELECT t.predecessors FROM @extschema@.sequence_message_type t
@@ -4159,8 +4157,8 @@ BEGIN
              ORDER BY w.position, coalesce(w.arrival_id, w.id) LIMIT 1) IS NOT TRUE
             OR declared.options = '{}' AND NOT EXISTS (
                 SELECT FROM unnest(line.types) AS t (name) WHERE (
-                    SELECT true FROM @extschema@._inbox_instance_claim k
-                    WHERE k.sequence_instance_id = l.id AND k.message_type = t.name AND k.processed_at IS NOT NULL
+                    SELECT true FROM @extschema@._inbox_processed k
+                    WHERE k.instance = l.id AND k.type = t.name
                     LIMIT 1) IS NULL))
         FROM @extschema@._inbox_line l WHERE l.id = c.instance);
 END $$;
@@ -4176,9 +4174,8 @@ BEGIN
         WHERE NOT EXISTS (
             SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r  -- the last ones are usually missing
             WHERE (
-                SELECT true FROM @extschema@._inbox_instance_claim k
-                WHERE k.sequence_instance_id = i.id AND k.message_type = declared.required_types[r]
-                  AND k.processed_at IS NOT NULL
+                SELECT true FROM @extschema@._inbox_processed k
+                WHERE k.instance = i.id AND k.type = declared.required_types[r]
                 LIMIT 1) IS NULL));
 END $$;
 -- Ordering by position. dispatch.sql lists the questions that an ordering answers.
@@ -4337,11 +4334,12 @@ RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     next  bigint := instance.next_position;
-    done  int8multirange := CASE instance.processed_ahead
-        WHEN '{}' THEN '{}' ELSE @extschema@._inbox_decode_ranges(instance.processed_ahead)
-    END;
+    done  int8multirange := '{}';
     ahead int8multirange;
 BEGIN
+    IF instance.processed_ahead <> '{}' THEN
+        done := @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    END IF;
     IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
         SELECT greatest(next, processed, l.last_waiting) INTO next FROM @extschema@._inbox_line l
         WHERE l.id = instance.id;
@@ -4602,17 +4600,17 @@ LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
-        place := coalesce(
-            place, CASE WHEN instance.id IS NOT NULL THEN @extschema@._inbox_end_of_line(instance.id) END);
-        IF (place > 1 AND instance.state = 'OPEN') IS TRUE     -- NULL would not spare the lookup
-            AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        place := coalesce(place, @extschema@._inbox_end_of_line(instance.id));
+        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
         THEN
             reason := 'waits for an earlier message of its context';
         END IF;
     WHEN 'conditions' THEN
         reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
     WHEN 'position' THEN
-        instance := @extschema@._inbox_position_start(declared, instance, place);
+        IF place > instance.next_position THEN
+            instance := @extschema@._inbox_position_start(declared, instance, place);
+        END IF;
         reason := @extschema@._inbox_position_conflict(declared, instance, type, key, place);
         IF reason IS NOT NULL THEN
             rejected_because := 'position_taken';
@@ -5187,8 +5185,12 @@ BEGIN
         IF NOT line.is_claimed THEN
             RETURN;
         END IF;
-        instance := line.instance;
         is_stored := line.is_stored;
+        IF (line.instance).id IS NULL AND line.new_line IS NOT TRUE THEN     -- nothing is in line
+            decision := 'process';
+            RETURN;
+        END IF;
+        instance := line.instance;
         decision := 'incoming';
         reason := 'waits for an earlier message of its context';
         IF line.new_line THEN     -- whoever has locked it may be waiting for this claim
@@ -5202,7 +5204,7 @@ BEGIN
             instance := @extschema@._inbox_settle(declared, instance);
             known := @extschema@._inbox_find_message(type, key, false);
             place := CASE WHEN known.sequence_instance_id = instance.id THEN known.position END;
-        ELSIF instance.id IS NOT NULL THEN
+        ELSE
             line.instance := @extschema@._inbox_settle_few(declared, instance);
             IF (line.instance).id IS NULL THEN
                 RETURN;
@@ -5587,8 +5589,7 @@ BEGIN
           AND (candidates IS NULL OR i.id = ANY (candidates))
           AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
           AND NOT EXISTS (
-              SELECT FROM @extschema@._inbox_instance_claim c
-              WHERE c.sequence_instance_id = i.id AND coalesce(c.processed_at, c.created_at) > now - s.retention)
+              SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
               WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED'
@@ -5964,61 +5965,71 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
 LANGUAGE plpgsql AS $$
 DECLARE
     key         text := message.idempotence_id;
-    has_payload boolean := message.is_tombstone IS NOT NULL;
     is_valid    boolean := (@extschema@._inbox_is_valid_key(message.message_type, key)
         AND @extschema@._inbox_is_valid_key(consumer, coalesce(context, consumer))) IS TRUE;
-    is_bound    boolean := true;
+    -- Whether it needs _inbox_validate(), and its subtransaction.
+    is_odd      boolean := is_stored OR NOT is_valid;
+    is_bound    boolean;
     is_declared boolean;
-    copy        record;
-    verdict     record;
+    result      record;
 BEGIN
-    claim_names := @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former);
-    IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
-        claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
-    ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL
-        AND @extschema@._inbox_is_untyped(declared) IS FALSE
+    claim_names := CASE
+        WHEN context IS NULL AND declared.name IS NULL AND NOT has_former THEN ARRAY[consumer]
+        ELSE @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former)
+    END;
+    IF is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)
+        OR context IS NULL AND declared.name IS NOT NULL
     THEN
-        is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
-            OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
-    END IF;
-    IF is_bound AND (is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)) THEN
-        copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, has_payload);
-        stored := copy.stored;
-        is_new := false;
-        IF copy.is_dead AND has_payload AND NOT copy.yields THEN
-            PERFORM @extschema@._inbox_note_resend(stored, payload);
+        IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
+            claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
+        ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL AND NOT @extschema@._inbox_is_untyped(declared)
+        THEN
+            is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
+                OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
         END IF;
-        IF stored IS NOT NULL AND NOT copy.yields THEN
-            RETURN;
+        IF is_bound IS NOT FALSE THEN
+            result := @extschema@._inbox_stored_copy(consumer, claim_names, key, message.is_tombstone IS NOT NULL);
+            stored := result.stored;
+            IF stored IS NOT NULL AND NOT result.yields THEN
+                IF result.is_dead AND message.is_tombstone IS NOT NULL THEN
+                    PERFORM @extschema@._inbox_note_resend(stored, payload);
+                END IF;
+                is_new := false;
+                RETURN;
+            END IF;
         END IF;
+        is_odd := is_odd OR stored IS NOT NULL OR is_bound IS FALSE;
     END IF;
-    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
-        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
-    END IF;
-    is_declared := context IS NULL OR coalesce(owner = consumer, @extschema@._inbox_is_untyped(declared), false)
-        OR @extschema@._inbox_check_type(consumer, message.message_type);
 
-    -- A duplicate needs neither a lock nor a payload. But a healthy line has no lock, so there the claim can tell.
     is_new := true;
-    IF is_valid AND NOT has_payload THEN
-        is_new := NOT @extschema@._inbox_is_claimed_as(claim_names, key);
-    ELSIF is_valid AND context IS NOT NULL AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared)
-    THEN
-        is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
+    IF context IS NOT NULL THEN
+        IF declared.name IS NULL AND stored IS NULL THEN
+            PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+        ELSIF owner IS DISTINCT FROM consumer THEN
+            is_declared := owner IS NULL AND @extschema@._inbox_is_untyped(declared)
+                OR @extschema@._inbox_check_type(consumer, message.message_type);
+        END IF;
+        -- A duplicate needs no lock. But neither does a healthy line, so there the claim can tell.
+        IF is_valid AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared) THEN
+            is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
+            is_odd := is_odd OR NOT is_declared
+                OR @extschema@._inbox_has_positions(declared)
+                AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE;
+        END IF;
     END IF;
-    IF is_new AND NOT has_payload THEN
-        PERFORM @extschema@._inbox_raise_no_payload();
-    ELSIF NOT (is_valid AND is_bound AND is_declared) OR is_stored OR stored IS NOT NULL
-        OR context IS NOT NULL AND @extschema@._inbox_has_positions(declared)
-            AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE
-        OR intent = 'fail' AND @extschema@._inbox_size(payload, message.message_key, message.headers) > 1048576
-    THEN
-        verdict := @extschema@._inbox_validate(
+    IF is_new AND message.is_tombstone IS NULL THEN     -- a duplicate needs no payload
+        is_new := NOT (is_valid AND @extschema@._inbox_is_claimed_as(claim_names, key));
+        IF is_new THEN
+            PERFORM @extschema@._inbox_raise_no_payload();
+        END IF;
+    END IF;
+    IF is_odd OR intent = 'fail' THEN
+        result := @extschema@._inbox_validate(
             declared, consumer, context, message, payload, is_declared, is_bound, intent = 'fail', stored, is_new);
-        stored := verdict.stored;
-        is_new := verdict.is_new;
-        problem := verdict.problem;
-        has_key := verdict.has_key;
+        stored := result.stored;
+        is_new := result.is_new;
+        problem := result.problem;
+        has_key := result.has_key;
     END IF;
 END $$;
 -- Claiming a delivery that delivery.sql has screened: a new message, or a stored one. All functions expect the
@@ -6087,8 +6098,9 @@ DECLARE
 BEGIN
     is_claimed := @extschema@._inbox_insert_claim(home, type, key, instance, 'stored');
     is_stored := is_claimed AND @extschema@._inbox_is_stored(type, key);
-    is_claimed := is_claimed
-        AND @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    IF is_claimed AND (is_stored OR cardinality(claim_names) > 1) THEN
+        is_claimed := @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    END IF;
 END $$;
 
 -- Locks the context of a new message, takes its claim, and stores it if it has to wait. Returns the decision. If that
@@ -6123,11 +6135,9 @@ BEGIN
             PERFORM @extschema@._inbox_store_message(message, payload);
             RETURN 'buffered';
         END IF;
-    ELSIF intent <> 'take' THEN
-        instance := @extschema@._inbox_lock_context(declared, context);
-    END IF;
-    IF instance.id IS NOT NULL THEN
         instance := @extschema@._inbox_open_line(declared, instance);
+    ELSIF intent <> 'take' THEN
+        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
     END IF;
     verdict := @extschema@._inbox_admit(
         declared, instance, context, message.message_type, key, message.position, intent = 'take', is_stored);
@@ -6143,7 +6153,8 @@ BEGIN
     ELSIF verdict.decision = 'incoming' AND verdict.is_stored THEN     -- waiting for its line could deadlock
         RAISE serialization_failure USING
             MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
-    ELSIF intent = 'fail' AND verdict.decision = 'process' THEN
+    ELSIF verdict.decision = 'process' AND (intent = 'fail' OR (verdict.instance).id IS NULL AND NOT verdict.is_stored)
+    THEN
         RETURN 'process';
     END IF;
     lock := @extschema@._inbox_accept(
@@ -6985,93 +6996,116 @@ BEGIN
     RETURN suspect;
 END $$;
 
--- Leases each locked head, and up to this many messages that can run after it: the other READY ones of its context, or
--- else the waiting ones at the next positions. Adds them to the "leased" ones, until those have 16 MiB.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
-    declared @extschema@.sequence_type, heads bigint[], at_most integer, lease interval, INOUT leased bigint[],
-    INOUT bytes bigint)
+-- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
+-- the waiting ones at the next positions. Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
+    declared @extschema@.sequence_type, heads bigint[], at_most integer,
+    OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    now   timestamptz := clock_timestamp();
-    until timestamptz := now + lease;
-    ends  bigint[];     -- see _inbox_run_end
+    now timestamptz := clock_timestamp();
 BEGIN
-    SELECT leased || array_agg(r.id) FILTER (WHERE r.fits), array_agg(r.id) FILTER (WHERE r.fits AND r.is_end),
-        max(r.total)
-    INTO leased, ends, bytes
-    FROM (
-        SELECT m.id, bytes + sum(m.size) OVER w AS total,
-            bytes + sum(m.size) OVER w <= 16777216 OR leased = '{}' AND row_number() OVER w = 1 AS fits,
-            m.is_ready OR lead(m.is_ready, 1, true) OVER w
-                OR bytes + sum(m.size) OVER w + lead(m.size) OVER w > 16777216 AS is_end
-        FROM unnest(heads) WITH ORDINALITY AS u (id, n)
-        CROSS JOIN LATERAL (
-            SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
-                s.sequence_instance_id AS instance, s.position
-            FROM @extschema@.sequenced_message s WHERE s.id = u.id LIMIT 1) AS h
-        CROSS JOIN LATERAL (
-            SELECT h.id, h.size, true AS is_ready, 0 AS n
-            UNION ALL
-            SELECT o.id, o.size, true, o.n FROM (
-                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size,
-                    row_number() OVER v AS n, bool_or(s.leased_until > now OR s.leased_alone) OVER v AS stop
-                FROM @extschema@.sequenced_message s
-                WHERE s.sequence_instance_id = h.instance AND s.state = 'READY' AND s.id <> h.id
-                WINDOW v AS (ORDER BY s.position, coalesce(s.arrival_id, s.id) ROWS UNBOUNDED PRECEDING)
-                    LIMIT at_most) AS o
-            WHERE at_most > 0 AND o.stop IS NOT TRUE
-            UNION ALL
-            SELECT o.id, o.size, false, o.n FROM (
-                SELECT s.id, @extschema@._inbox_size(s.payload, s.message_key, s.headers) AS size, s.position,
-                    row_number() OVER (ORDER BY s.position ROWS CURRENT ROW) AS n
-                FROM @extschema@.sequenced_message s
-                WHERE s.sequence_instance_id = h.instance AND s.state = 'WAITING' AND s.position > 0
-                  AND NOT s.leased_alone
-                LIMIT at_most) AS o
-            WHERE o.position - o.n = h.position AND at_most > 0 AND (     -- a forced message releases nothing
-                SELECT coalesce(l.next_position = h.position,
+    IF at_most = 0 THEN
+        messages := heads;
+        sizes := ARRAY(
+            SELECT (SELECT @extschema@._inbox_size(m.payload, m.message_key, m.headers)
+                FROM @extschema@.sequenced_message m WHERE m.id = h)
+            FROM unnest(heads) AS h);
+        RETURN;
+    END IF;
+    SELECT array_agg(m.id), array_agg(m.size), array_agg(m.is_ready) INTO messages, sizes, are_ready
+    FROM unnest(heads) AS u (id)
+    CROSS JOIN LATERAL (
+        SELECT o.id, o.sequence_instance_id AS instance, o.position,
+            @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size
+        FROM @extschema@.sequenced_message o WHERE o.id = u.id LIMIT 1) AS h
+    CROSS JOIN LATERAL (
+        SELECT h.id, h.size, true AS is_ready
+        UNION ALL
+        SELECT r.id, r.size, true FROM (
+            SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
+                bool_or(o.leased_until > now OR o.leased_alone) OVER (
+                    ORDER BY o.position, coalesce(o.arrival_id, o.id) ROWS UNBOUNDED PRECEDING) AS is_blocked
+            FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
+        WHERE r.is_blocked IS NOT TRUE
+        UNION ALL
+        SELECT w.id, w.size, false FROM (
+            SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
+                o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+            FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
+            LIMIT at_most) AS w
+        WHERE w.after = h.position AND (     -- a forced message releases nothing
+            SELECT coalesce(
+                    l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
-                    AND (SELECT true FROM @extschema@.sequenced_message s
-                         WHERE s.sequence_instance_id = l.id AND s.state = 'READY' AND s.id <> h.id LIMIT 1) IS NULL
-                FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m
-        WINDOW w AS (ORDER BY u.n, m.n ROWS UNBOUNDED PRECEDING)) AS r;
-    UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ends);
+                AND (SELECT true FROM @extschema@.sequenced_message o
+                     WHERE o.sequence_instance_id = l.id AND o.state = 'READY' AND o.id <> h.id LIMIT 1) IS NULL
+            FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
 END $$;
 
--- Leases a suspect, or else up to this many messages. The first round takes few contexts with long runs: that is
--- cheaper for each message, and leaves the other contexts to other pollers. The second one fills up with as many
--- contexts as it takes. Locks their instances and heads.
+-- Leases a suspect, or else up to this many messages with up to 16 MiB, but at least one. The first round takes few
+-- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
+-- one fills up with as many contexts as it takes. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
-    declared @extschema@.sequence_type, consumer text, contexts text[], at_most integer, max_per_context integer,
+    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
     lease interval,
     max_attempts integer, backoff interval)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    types   text[] := @extschema@._inbox_due_types(ARRAY[consumer]);
+    now     timestamptz := clock_timestamp();
+    types   text[] := @extschema@._inbox_due_types(ARRAY[name]);
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
-    until   timestamptz := clock_timestamp() + lease;
-    suspect bigint;
-    heads   bigint[];
     leased  bigint[] := '{}';
-    bytes   bigint := 0;
+    room    bigint := 16777216;
+    facts   record;
+    heads   bigint[];
+    runs    record;
+    fitting integer;
+    size    bigint;
+    until   timestamptz;
 BEGIN
-    IF declared.name IS NOT NULL THEN
+    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        (SELECT true FROM @extschema@._inbox_incoming m ORDER BY m.instance, m.arrival LIMIT 1) AS has_incoming,
+        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
+            SELECT d.due_at FROM @extschema@._inbox_due d WHERE d.message_type = t.type AND d.queue = 'LEASED'
+            ORDER BY 1 LIMIT 1
+        ) <= now) AS has_suspects
+    INTO facts;
+    IF facts.is_paused THEN
+        RETURN leased;
+    ELSIF facts.has_incoming AND declared.name IS NOT NULL THEN
         PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
     END IF;
-    suspect := @extschema@._inbox_lock_suspect(declared, consumer, types, contexts, max_attempts, backoff);
-    IF suspect IS NOT NULL THEN
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = suspect;
-        RETURN ARRAY[suspect];
+    IF facts.has_suspects THEN
+        heads := ARRAY[@extschema@._inbox_lock_suspect(declared, name, types, contexts, max_attempts, backoff)];
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = heads[1];
+        IF FOUND THEN
+            RETURN heads;
+        END IF;
     END IF;
     FOR round IN 1 .. 2 LOOP
-        heads := @extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{READY,FAILED}', wanted);
+        heads := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted);
         EXIT WHEN heads = '{}';
-        SELECT r.* INTO leased, bytes FROM @extschema@._inbox_lease_runs(
-            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1, lease, leased,
-            bytes) AS r;
-        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR bytes > 16777216;
+        runs := @extschema@._inbox_runs(
+            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1);
+        fitting := 0;
+        FOREACH size IN ARRAY runs.sizes LOOP
+            room := room - size;
+            EXIT WHEN room < 0 AND cardinality(leased) + fitting > 0;
+            fitting := fitting + 1;
+        END LOOP;
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ARRAY(  -- see _inbox_run_end
+            SELECT r.id FROM unnest(runs.messages[:fitting], runs.are_ready[:fitting], runs.are_ready[2:fitting])
+                AS r (id, is_ready, next_is_ready)
+            WHERE (r.is_ready OR r.next_is_ready) IS NOT FALSE));
+        leased := leased || runs.messages[:fitting];
+        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
         wanted := at_most - cardinality(leased);
     END LOOP;
     RETURN leased;
@@ -7103,17 +7137,20 @@ DECLARE
     positioned boolean := @extschema@._inbox_has_positions(declared);
     leased     bigint[];
 BEGIN
-    PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
-    PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
-    PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
-    PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
-    PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
-    PERFORM @extschema@._inbox_check_delay('lease', lease);
-    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
-    IF NOT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = inbox_poll.consumer) THEN
-        leased := @extschema@._inbox_lease(
-            declared, inbox_poll.consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    IF (max_messages BETWEEN 1 AND 10000 AND least(max_per_context, 1) = 1
+        AND greatest(cardinality(contexts), 0) <= 10000
+        AND max_attempts >= 1 AND lease BETWEEN '0' AND '1 year' AND backoff BETWEEN '0' AND '1 year') IS NOT TRUE
+    THEN
+        PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
+        PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
+        PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
+        PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
+        PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
+        PERFORM @extschema@._inbox_check_delay('lease', lease);
+        PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     END IF;
+    leased := @extschema@._inbox_lease(
+        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
     RETURN QUERY
         SELECT m.idempotence_id, coalesce(
                 (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id),
@@ -8274,7 +8311,7 @@ BEGIN
         THEN
             -- The claims of a sequence that ends last as long as their instances.
             CONTINUE WHEN is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
-                AND EXISTS (SELECT FROM @extschema@._inbox_instance_claim c WHERE c.message_type = former.message_type);
+                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type);
             DELETE FROM @extschema@.sequence_former_type f
             WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
         END IF;
@@ -8663,13 +8700,14 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
 LANGUAGE plpgsql STRICT AS $$
+#variable_conflict use_variable
 DECLARE
     type      text;
     processed text[] := '{}';
 BEGIN
     FOREACH type IN ARRAY types LOOP
-        PERFORM FROM @extschema@._inbox_instance_claim c
-        WHERE c.sequence_instance_id = instance AND c.message_type = type AND c.processed_at IS NOT NULL LIMIT 1;
+        PERFORM FROM @extschema@._inbox_processed c
+        WHERE c.instance = instance AND c.type = type LIMIT 1;
         IF FOUND THEN
             processed := array_append(processed, type);
         END IF;
@@ -8682,14 +8720,10 @@ LANGUAGE sql IMMUTABLE RETURN true;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_plain(consumer, message_id);
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
-    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence_id, sequence_instance_id);
-COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
-    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
 
 -- As an entry point it gets a generic plan. A custom plan would copy the payload.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
@@ -8703,9 +8737,6 @@ BEGIN
     FROM @extschema@._inbox_receive(
         message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
-    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
-    'in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
@@ -8715,9 +8746,6 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_take_message(
     consumer, id, context, payload, type, "position", message_key, headers, payload_text);
-COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
-    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
-    'for later';
 
 -- Writes no row, and needs no transaction id. An assignment is not a statement for the executor, unlike PERFORM.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
@@ -8773,8 +8801,6 @@ BEGIN
     END IF;
     ignored := set_config('inbox.guard', 'done', true);
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_done IS
-    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
@@ -8798,8 +8824,6 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
 LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
-    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
     message_type text, idempotence_id text, sequence_instance_id bigint)
@@ -8811,13 +8835,9 @@ BEGIN
     END IF;
     RETURN @extschema@._inbox_try_claim(message_type, idempotence_id, sequence_instance_id);
 END $$;
-COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
-    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
-COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
-    'claims many messages for a plain consumer; returns one value for each id, in the same order';
 
 -- Only the compiled library uses the filter.
 -- Access: operator.
@@ -9150,8 +9170,8 @@ CROSS JOIN LATERAL (
     WHERE m.sequence_instance_id = i.id) AS m
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
-    FROM @extschema@._inbox_instance_claim c
-    WHERE c.sequence_instance_id = i.id AND c.processed_at IS NOT NULL) AS c
+    FROM @extschema@._inbox_processed c
+    WHERE c.instance = i.id) AS c
 -- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
 CROSS JOIN LATERAL (
     SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
@@ -9224,6 +9244,8 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
+
+DROP VIEW IF EXISTS @extschema@._inbox_instance_claim;     -- of 0.5.0
 -- Finds stored state that contradicts itself.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
@@ -9329,6 +9351,26 @@ BEGIN
         EXECUTE format('COMMENT ON FUNCTION @extschema@.%s IS %L', overload.signature, 'the same for a uuid');
     END LOOP;
 END $$;
+-- Comments on the functions that each edition defines in its own way.
+
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
+    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
+    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
+    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
+    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
+COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
+    'claims many messages for a plain consumer; returns one value for each id, in the same order';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
+    'in_flight';
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
+    'for later';
+COMMENT ON FUNCTION @extschema@.inbox_done IS
+    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
 -- Without the library there are no counters. The version keeps its label, so that one dashboard serves both editions.
 -- Access: monitor.
 
@@ -9807,9 +9849,10 @@ BEGIN
         ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
             EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
         END IF;
-        IF listed.is_internal THEN
-            EXECUTE format('COMMENT ON %s IS %L', listed.target, 'internal');
-        END IF;
+    END LOOP;
+    FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o
+        WHERE o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim' LOOP
+        EXECUTE format('COMMENT ON %s %s IS %L', listed.kind, listed.identity, 'internal');
     END LOOP;
     PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
 END $$;
