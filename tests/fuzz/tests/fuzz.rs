@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
 use inbox_fuzz::{
     generate::{self, Api},
-    history::{Call, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
+    history::{Call, Delay, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
     message::Message,
     run::{Options, Summary, fuzz, replay},
 };
@@ -219,4 +219,39 @@ fn known_faults_of_the_protocol_are_recognized() {
 
     assert_eq!(broken_by(INBOX_0_5_0), rules);
     assert_eq!(broken_by(INBOX_SQL), vec![None; rules.len()]);
+}
+
+/// In this inbox, a pause has no effect, and a postponement is a failure.
+#[test]
+fn a_broken_pause_or_postponement_is_recognized() {
+    let faults = "
+        CREATE OR REPLACE FUNCTION inbox_pause(consumer text) RETURNS boolean LANGUAGE sql RETURN true;
+        DROP FUNCTION inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) CASCADE;
+        CREATE FUNCTION inbox_postpone(c text, id text, k text, p bytea, delay interval, type text) RETURNS text
+        LANGUAGE sql RETURN inbox_record_failure(c, id, k, p, backoff => '0');";
+    let folder = tempfile::tempdir().unwrap();
+    let broken = folder.path().join("broken.sql");
+    fs::write(&broken, fs::read_to_string(INBOX_SQL).unwrap() + faults).unwrap();
+    let sent = (Message::find("u", "u1").unwrap(), "c1");
+    let take = Call::Deliver(sent, Via::Take);
+    let (rules, histories): (Vec<_>, Vec<History>) = [
+        ("runs while paused", vec![Call::Pause("u"), take]),
+        ("wrong answer about a pause", vec![Call::Pause("u"); 2]),
+        (
+            "handed out too early",
+            vec![Call::Postpone(sent, Delay::Long), take],
+        ),
+        (
+            "blamed without a failure",
+            vec![Call::Postpone(sent, Delay::None)],
+        ),
+    ]
+    .into_iter()
+    .map(|(rule, calls)| {
+        let steps = calls.into_iter().map(|it| (0, Step::Call(it)));
+        (Some(rule.to_owned()), steps.collect())
+    })
+    .unzip();
+
+    assert_eq!(replay(Some(broken), &histories).unwrap(), rules);
 }
