@@ -84,10 +84,28 @@ fn a_claim_of_a_stream_is_found_with_the_instance_of_another_sequence() {
     assert!(!session.value::<bool>(claim, &[]));
 }
 
-/// The commit of an UPDATE does not change the page by which the library caches the setting.
+/// The ring keeps the longest retention of the streams, so a shorter `claim_retention` needs no second claim.
 #[test]
-fn a_position_stream_sees_each_change_of_claim_retention() {
-    let database = Database::new();
+fn a_position_stream_has_its_claims_only_in_the_ring() {
+    let mut session = Session::new(&Database::new());
+    session.run(
+        r#"UPDATE inbox_setting SET value = '1 day' WHERE name = 'claim_retention';
+           SELECT inbox_declare_sequence('s', '10 days', '[{"type": "t"}]', ordering => 'position')"#,
+    );
+    let receive = r#"SELECT decision FROM inbox_receive('t', 'm', 'c', "position" => 1)"#;
+    for decision in ["process", "duplicate"] {
+        assert_eq!(session.value::<String>(receive, &[]), decision);
+    }
+    let rows = "SELECT count(*) FROM sequential_inbox_idempotence";
+    assert_eq!(session.value::<i64>(rows, &[]), 0);
+}
+
+/// The commit of an UPDATE does not change the page by which the library caches the setting. It reads
+/// the setting as long as the extension is not updated from 0.5.0.
+#[test]
+fn a_position_stream_of_0_5_0_sees_each_change_of_claim_retention() {
+    let database = Database::bare();
+    database.execute("CREATE EXTENSION sequential_inbox VERSION '0.5.0'");
     let [mut consumer, mut operator] = [(); 2].map(|()| Session::new(&database));
     operator.run(r#"SELECT inbox_declare_sequence('s', '10 days', '[{"type": "t"}]', ordering => 'position')"#);
     let set = |days| {

@@ -80,13 +80,18 @@ fn g8_g9_it_does_housekeeping_with_the_settings_of_each_database() {
 /// A dump may be in the middle of being restored.
 #[test]
 fn g13_it_leaves_a_new_installation_alone() {
-    let (database, mut session) = with_extension(shared());
+    let (_other, mut clock) = with_extension(shared());
+    let database = Database::bare_on(shared());
+    let mut session = Session::new(&database);
     session.run(&format!(
         "ALTER DATABASE {} SET sequential_inbox.housekeeping_interval = '1h'",
         database.name()
     ));
+    // A worker that has connected earlier still has the short interval.
+    wait_for_rounds(&mut clock, 2);
+    session.run("CREATE EXTENSION sequential_inbox");
     give_work(&mut session, 1);
-    wait_for_rounds(&mut with_extension(shared()).1, 3);
+    wait_for_rounds(&mut clock, 3);
     assert_eq!(
         session.value::<i64>("SELECT count(*) FROM sequence_instance", &[]),
         1
