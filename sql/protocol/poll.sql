@@ -52,10 +52,12 @@ BEGIN
             CROSS JOIN LATERAL (
                 SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context
                 LIMIT 1) AS i
-            CROSS JOIN unnest(
-                (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)
-                    || @extschema@._inbox_due_retries(ARRAY[i.id]))
-                AS m (id)
+            CROSS JOIN LATERAL (
+                SELECT l.head AS id FROM @extschema@._inbox_line l WHERE l.id = i.id
+                UNION ALL (
+                    SELECT r.id FROM @extschema@._inbox_retries r
+                    WHERE r.instance = i.id AND (r.next_attempt_at <= now) IS TRUE
+                    ORDER BY r.position LIMIT 1)) AS m
             CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
             WHERE (d.queue = ANY (queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
             ORDER BY d.due_at, d.id LIMIT at_most);
