@@ -555,7 +555,8 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'nothing',
         '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
-    ('both', 'nothing', '{inbox_settings, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{inbox_settings}'),
+    ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -576,7 +577,8 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed, _inbox_retained,
         _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
-    ('any', 'SELECT', '{inbox_paused_consumer, _inbox_due, _inbox_retries, _inbox_incoming}', NULL),
+    ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
+        NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -3270,15 +3272,20 @@ BEGIN
 END $$;
 -- Views of the claim store. store.sql says where a claim lives.
 
+-- The claims that know their instance. Other layers use the next two views.
+CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c;
+
 -- The types that are processed in an instance, once for each message.
 CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
-SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@.sequential_inbox_idempotence c
+SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@._inbox_instance_claim c
 WHERE c.processed_at IS NOT NULL;
 
 -- Since when the retention of each claim in an instance runs.
 CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
-FROM @extschema@.sequential_inbox_idempotence c;
+FROM @extschema@._inbox_instance_claim c;
 
 -- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
 -- the message.
@@ -9246,8 +9253,6 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
-
-DROP VIEW IF EXISTS @extschema@._inbox_instance_claim;     -- of 0.5.0
 -- Finds stored state that contradicts itself.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
@@ -9867,7 +9872,7 @@ BEGIN
         SELECT format('ALTER %s %s OWNER TO %s', o.kind, o.identity, c.relowner::regrole)
         FROM @extschema@._inbox_objects() o
         JOIN pg_class c ON c.oid = '@extschema@.sequenced_message'::regclass AND c.relowner <> o.owner
-        WHERE o.kind <> 'SEQUENCE'     -- it follows its table
+        WHERE (o.kind <> 'SEQUENCE' OR o.name ^@ '_inbox_')     -- the other sequences follow their tables
           AND (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
     LOOP
         EXECUTE statement;

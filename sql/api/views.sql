@@ -192,5 +192,3 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
-
-DROP VIEW IF EXISTS @extschema@._inbox_instance_claim;     -- of 0.5.0

@@ -1,14 +1,19 @@
 -- Views of the claim store. store.sql says where a claim lives.
 
+-- The claims that know their instance. Other layers use the next two views.
+CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c;
+
 -- The types that are processed in an instance, once for each message.
 CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
-SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@.sequential_inbox_idempotence c
+SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@._inbox_instance_claim c
 WHERE c.processed_at IS NOT NULL;
 
 -- Since when the retention of each claim in an instance runs.
 CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
-FROM @extschema@.sequential_inbox_idempotence c;
+FROM @extschema@._inbox_instance_claim c;
 
 -- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
 -- the message.

@@ -16,7 +16,8 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'nothing',
         '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed}'),
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
-    ('both', 'nothing', '{inbox_settings, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{inbox_settings}'),
+    ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -37,7 +38,8 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed, _inbox_retained,
         _inbox_plain_claim}', NULL),
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
-    ('any', 'SELECT', '{inbox_paused_consumer, _inbox_due, _inbox_retries, _inbox_incoming}', NULL),
+    ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
+        NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',

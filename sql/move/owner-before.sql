@@ -22,7 +22,8 @@ BEGIN
     -- The functions follow when they are replaced.
     FOR owned IN
         SELECT CASE c.relkind WHEN 'v' THEN 'VIEW' ELSE 'TABLE' END AS kind, c.oid::regclass::text AS name
-        FROM pg_class c WHERE c.oid = ANY (members) AND c.relkind IN ('r', 'v')
+        FROM pg_class c
+        WHERE c.oid = ANY (members) AND (c.relkind IN ('r', 'v') OR c.relkind = 'S' AND c.relname ^@ '_inbox_')
         UNION ALL
         SELECT 'DOMAIN', t.oid::regtype::text FROM pg_type t WHERE t.oid = ANY (members) AND t.typtype = 'd'
     LOOP

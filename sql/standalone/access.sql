@@ -7,7 +7,7 @@ BEGIN
         SELECT format('ALTER %s %s OWNER TO %s', o.kind, o.identity, c.relowner::regrole)
         FROM @extschema@._inbox_objects() o
         JOIN pg_class c ON c.oid = '@extschema@.sequenced_message'::regclass AND c.relowner <> o.owner
-        WHERE o.kind <> 'SEQUENCE'     -- it follows its table
+        WHERE (o.kind <> 'SEQUENCE' OR o.name ^@ '_inbox_')     -- the other sequences follow their tables
           AND (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
     LOOP
         EXECUTE statement;

@@ -145,7 +145,11 @@ fn an_index_may_be_replaced_or_dropped() {
         format!("DROP INDEX {index}; CREATE INDEX {index} ON sequential_inbox_idempotence {it}")
     });
     let mut changes: Vec<_> = replaced.iter().map(String::as_str).collect();
-    changes.push("DROP INDEX sequenced_message_instance");
+    // The index has had this name since 0.6.0, and the other one before.
+    changes.push(
+        "DO $$ BEGIN EXECUTE 'DROP INDEX '
+            || coalesce(to_regclass('sequenced_message_line'), to_regclass('sequenced_message_instance')); END $$",
+    );
     changes.push("ALTER TABLE inbox_claim_ring DROP CONSTRAINT inbox_claim_ring_pkey");
     all_survive(&changes);
 }
