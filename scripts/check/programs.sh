@@ -55,6 +55,7 @@ check_0_5() {
     create_database
     on_database "$database" --output=/dev/null --command='CREATE SCHEMA inbox; SET search_path = inbox' "$2" \
         --command='RESET search_path' --file=setup.sql --command='ALTER TABLE ledger ADD CHECK (entry > 1)'
+    : >"$log" # the redirection below runs in the background, so the loop could still read the last program's lines
     DATABASE_URL="host=$PGHOST port=$PGPORT user=$PGUSER dbname=$database" timeout 120 "${@:3}" &>"$log" &
     running=$!
     until [ "$(grep -c '^acknowledge' "$log")" = 3 ] && [ "$(value 'SELECT count(*) FROM inbox.inbox_messages')" = 0 ]; do
