@@ -519,6 +519,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'uncompiled', ARRAY['_inbox_try_claim(text, text, bigint)']),
     ('internal', 'owner', 'both', ARRAY[
         '_inbox_close_new_objects()',
+        '_inbox_comment_columns(text, text, text[])',
         '_inbox_drop_internals(oid[])',
         '_inbox_former_objects()',
         '_inbox_functions()',
@@ -537,7 +538,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_run_outside_script(cstring)'])
 ) AS l (audience, access, edition, signatures)
 $$;
--- Every table, view and sequence of the inbox, and the privileges on them. tests/install fails if one is missing.
+-- Every table, view and sequence of the inbox, and the privileges on them. A test fails if one is missing.
 
 -- inbox_reset() empties the tables that hold "state". A view holds "nothing", and a sequence "ids".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name text, edition text, holds text)
@@ -789,8 +790,7 @@ END $$;
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
     name            text COLLATE "C" PRIMARY KEY,
     retention       interval NOT NULL,
-    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (
-        ordering IN ('conditions', 'position', 'arrival')),
+    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions',
     on_failure      text COLLATE "C" NOT NULL DEFAULT 'block' CHECK (on_failure = 'block' OR on_failure = 'skip'),
     recording_until timestamptz,
     expiry_grace    interval NOT NULL DEFAULT '0',
@@ -801,6 +801,9 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
 ALTER TABLE @extschema@.sequence_type
     ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
     ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT IF EXISTS sequence_type_ordering_check;
+ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
+    CHECK (ordering IN ('conditions', 'position', 'arrival'));
 COMMENT ON COLUMN @extschema@.sequence_type.options IS
     'the options of its ordering that messages uses, such as keepOrder';
 COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
@@ -820,16 +823,6 @@ COMMENT ON COLUMN @extschema@.sequence_type.messages IS 'the message types, as t
 COMMENT ON COLUMN @extschema@.sequence_type.required_types IS
     'the types that make an instance complete: all that are not optional; with position ordering, one of the final '
     'types';
-DO $$
-BEGIN
-    IF NOT EXISTS (SELECT FROM pg_constraint c
-        WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival')
-    THEN
-        ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT sequence_type_ordering_check;
-        ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
-            CHECK (ordering IN ('conditions', 'position', 'arrival'));
-    END IF;
-END $$;
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_message_type (
     message_type      text COLLATE "C" PRIMARY KEY,
@@ -949,7 +942,6 @@ CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
     message_type   text COLLATE "C" PRIMARY KEY,
     idempotence_id text COLLATE "C"
 );
-COMMENT ON TABLE @extschema@._inbox_expiry_cursor IS 'internal';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
     'the last id that housekeeping has looked at; NULL: the round is complete';
@@ -1165,6 +1157,26 @@ DECLARE
 BEGIN
     EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
     RETURN old_value;
+END $$;
+-- Comments in the catalog.
+
+-- Comments on the columns of a relation. "own" has pairs of a column and its comment. The other columns inherit the
+-- comments of their namesakes in "source".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_comment_columns(target text, source text, VARIADIC own text[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    described record;
+BEGIN
+    FOR described IN
+        SELECT t.attname AS name,
+            coalesce(jsonb_object(own) ->> t.attname, col_description(s.attrelid, s.attnum)) AS comment
+        FROM pg_attribute t
+        LEFT JOIN pg_attribute s ON s.attrelid = ('@extschema@.' || source)::regclass AND s.attname = t.attname
+        WHERE t.attrelid = ('@extschema@.' || target)::regclass AND t.attnum > 0
+    LOOP
+        EXECUTE format('COMMENT ON COLUMN @extschema@.%I.%I IS %L', target, described.name, described.comment);
+    END LOOP;
 END $$;
 -- The tables of the claim ring and of packed claims.
 
@@ -3334,15 +3346,14 @@ JOIN @extschema@._inbox_stream_claim c ON c.name = chr(1) || t.message_type;
 COMMENT ON VIEW @extschema@.inbox_claims IS
     'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has '
     'their number';
-COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
-COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
-COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
-COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
-COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with '
-    'inbox_claim()';
+SELECT @extschema@._inbox_comment_columns('inbox_claims', 'inbox_claim_0',
+    'kind', 'consumer or sequence',
+    'id1', 'the consumer, or the message type',
+    'id2', 'the message id, or the idempotence id',
+    'sequence_instance_id', 'the sequence instance; NULL for a plain consumer',
+    'processed_at',
+        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed '
+        'with inbox_claim()');
 
 -- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
@@ -5715,7 +5726,6 @@ DO $$
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
         CREATE UNLOGGED SEQUENCE IF NOT EXISTS @extschema@._inbox_last_take_seq;
-        COMMENT ON SEQUENCE @extschema@._inbox_last_take_seq IS 'internal';
     END IF;
 END $$;
 
@@ -8982,18 +8992,17 @@ COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row
 COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
     'when the extension was created; the worker starts a few rounds later';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.last_run_at IS 'when the worker last ran';
-COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error of the worker';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the newest error happened';
-COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds of the worker in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
 
 -- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and
 -- cannot distribute a view that calls a function with the row type of a table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
     OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
-    OUT gate_failures integer,
-    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer,
-    OUT next_run_at timestamptz)
+    OUT gate_failures integer, OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz,
+    OUT failures integer, OUT next_run_at timestamptz)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
@@ -9029,64 +9038,24 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
 FROM @extschema@._inbox_read_status() AS s;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
-COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS
-    'the library is in shared_preload_libraries, so the background worker runs';
-COMMENT ON COLUMN @extschema@.inbox_settings.current_table IS 'the table of the ring that takes new claims';
-COMMENT ON COLUMN @extschema@.inbox_settings.current_since IS 'since when; NULL: since the beginning';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotations IS 'how often the ring has been rotated';
-COMMENT ON COLUMN @extschema@.inbox_settings.next_rotation_at IS 'when the ring can be rotated next; NULL: now';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_error IS 'the newest error of the background worker';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping IS 'the background worker is enabled';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_interval IS
-    'how often the background worker starts a round, and its time limit in each database';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_batch_size IS 'the batch_size of the background worker';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS
-    'the databases of the background worker; NULL: all';
-COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS
-    'how long a claim in the ring protects against duplicates';
-COMMENT ON COLUMN @extschema@.inbox_settings.dead_letter_retention IS 'how long a dead letter is kept';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_lock_timeout IS
-    'how long a rotation may block new claims; the default grows after failed attempts';
-COMMENT ON COLUMN @extschema@.inbox_settings.notify IS 'NOTIFY announces messages that are ready';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_run_at IS 'when the background worker last ran';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_error_at IS 'when that error happened';
-COMMENT ON COLUMN @extschema@.inbox_settings.failures IS
-    'how many rounds of the background worker in a row have failed';
-COMMENT ON COLUMN @extschema@.inbox_settings.next_run_at IS 'after a failure: when the background worker tries again';
-COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
-    'the size of the current table from which older claims are packed';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
-    'when inbox_housekeeping() last ran, whoever called it; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS
-    'how many attempts in a row to lock the ring and its tables have failed';
+SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status',
+    'preloaded', 'the library is in shared_preload_libraries, so the background worker runs',
+    'current_table', 'the table of the ring that takes new claims',
+    'current_since', 'since when; NULL: since the beginning',
+    'rotations', 'how often the ring has been rotated',
+    'next_rotation_at', 'when the ring can be rotated next; NULL: now',
+    'housekeeping', 'the background worker is enabled',
+    'housekeeping_interval', 'how often the background worker starts a round, and its time limit in each database',
+    'housekeeping_batch_size', 'the batch_size of the background worker',
+    'housekeeping_databases', 'the databases of the background worker; NULL: all',
+    'claim_retention', 'how long a claim in the ring protects against duplicates',
+    'dead_letter_retention', 'how long a dead letter is kept',
+    'rotation_lock_timeout', 'how long a rotation may block new claims; the default grows after failed attempts',
+    'notify', 'NOTIFY announces messages that are ready',
+    'claim_table_size', 'the size of the current table from which older claims are packed',
+    'last_housekeeping_at', 'when inbox_housekeeping() last ran, whoever called it; NULL: never',
+    'rotation_failures', 'how many attempts in a row to lock the ring and its tables have failed');
 -- Views of stored messages and instances, and inbox_lookup().
-
-CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
-SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
-    m.last_error,
-    m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name, i.context_id,
-    octet_length(m.payload) AS payload_size
-FROM @extschema@.sequenced_message m
-LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
-WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
-COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS
-    'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.message_type IS 'the message type, or the plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.idempotence_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS
-    'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.position IS 'its place in the instance';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.state IS 'always FAILED';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.attempts IS 'failures so far';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.last_error IS 'the newest failure, or why the message was rejected';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.next_attempt_at IS 'always NULL';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.created_at IS 'when the message was stored';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.state_changed_at IS 'when it last failed';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.rejected IS 'its sequence does not accept it';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_name IS 'the sequence; NULL for a plain consumer''s message';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.context_id IS 'the context of the sequence instance';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.payload_size IS 'size of the payload in bytes; NULL: none is stored';
 
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
@@ -9123,37 +9092,40 @@ FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED';
 COMMENT ON VIEW @extschema@.inbox_messages IS 'Messages that are not processed yet, and what they wait for';
-COMMENT ON COLUMN @extschema@.inbox_messages.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
-COMMENT ON COLUMN @extschema@.inbox_messages.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_messages.name IS 'the plain consumer, or the sequence';
-COMMENT ON COLUMN @extschema@.inbox_messages.message_type IS 'the message type, or the plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_messages.idempotence_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_messages.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_messages.context_id IS 'the context of the sequence instance';
-COMMENT ON COLUMN @extschema@.inbox_messages.position IS 'position ordering: the place in the instance, from 1';
-COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED';
-COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
-COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
-COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS
-    'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter';
-COMMENT ON COLUMN @extschema@.inbox_messages.status IS
-    'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)';
-COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
-    'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
-COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
-COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
-COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS
-    'when its lease from inbox_poll() expires; NULL: it is not leased';
-COMMENT ON COLUMN @extschema@.inbox_messages.lease_expired_at IS
-    'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since';
-COMMENT ON COLUMN @extschema@.inbox_messages.paused IS 'inbox_pause() has paused its consumer';
-COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS
-    'it was stored because inbox_take() refused it; last_error says why';
-COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS
-    'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
-COMMENT ON COLUMN @extschema@.inbox_messages.forgiven_attempts IS 'failures before an operator last retried it';
-COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
-COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
+SELECT @extschema@._inbox_comment_columns('inbox_messages', 'sequenced_message',
+    'id', 'the message_id for inbox_retry(), inbox_force() and inbox_skip()',
+    'kind', 'consumer or sequence',
+    'name', 'the plain consumer, or the sequence',
+    'context_id', 'the context of the sequence instance',
+    'state', 'WAITING, READY or FAILED',
+    'next_attempt_at', 'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter',
+    'status',
+        'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)',
+    'waits_for',
+        'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}',
+    'payload_size', 'size of the payload in bytes; NULL: none is stored',
+    'type', 'the type that the consumer passed, or else message_type',
+    'leased_until', 'when its lease from inbox_poll() expires; NULL: it is not leased',
+    'lease_expired_at',
+        'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since',
+    'paused', 'inbox_pause() has paused its consumer',
+    'invalid', 'it was stored because inbox_take() refused it; last_error says why',
+    'rejected_because',
+        'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected');
+
+CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
+SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
+    m.last_error, m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name,
+    i.context_id, octet_length(m.payload) AS payload_size
+FROM @extschema@.sequenced_message m
+LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
+COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
+SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages',
+    'state', 'always FAILED',
+    'next_attempt_at', 'always NULL',
+    'rejected', 'its sequence does not accept it',
+    'sequence_name', 'the sequence; NULL for a plain consumer''s message');
 
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
@@ -9198,28 +9170,19 @@ CROSS JOIN LATERAL (
                 @extschema@._inbox_waits_for(i.id, m.waiting_types))
     END AS waits_for) AS w;
 COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
-COMMENT ON COLUMN @extschema@.inbox_sequences.id IS 'the sequence_instance_id';
-COMMENT ON COLUMN @extschema@.inbox_sequences.sequence_name IS 'name of the sequence';
-COMMENT ON COLUMN @extschema@.inbox_sequences.context_id IS 'the context';
-COMMENT ON COLUMN @extschema@.inbox_sequences.state IS 'OPEN, CLOSED or EXPIRED';
-COMMENT ON COLUMN @extschema@.inbox_sequences.created_at IS 'when the instance was created';
-COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, or can be deleted; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS
-    'position ordering: later positions that were forced and processed';
-COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
-COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_poll() can return';
-COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS
-    'processed messages. A skipped one counts only with release conditions, and a skipped position never';
-COMMENT ON COLUMN @extschema@.inbox_sequences.skipped_positions IS
-    'position ordering: positions before next_position that were not processed';
-COMMENT ON COLUMN @extschema@.inbox_sequences.paused IS 'inbox_pause() has paused its sequence';
-COMMENT ON COLUMN @extschema@.inbox_sequences.next_position IS 'position ordering: the position that is processed next';
-COMMENT ON COLUMN @extschema@.inbox_sequences.blocked_on IS
-    'the message types, the position or the message that the waiting messages wait for';
-COMMENT ON COLUMN @extschema@.inbox_sequences.oldest_waiting_at IS 'since when the oldest of them has waited';
-COMMENT ON COLUMN @extschema@.inbox_sequences.expiring_soon IS 'open, and three quarters of the retention are over';
-COMMENT ON COLUMN @extschema@.inbox_sequences.waits_for IS 'the same as blocked_on, as an array';
+SELECT @extschema@._inbox_comment_columns('inbox_sequences', 'sequence_instance',
+    'sequence_name', 'name of the sequence',
+    'retain_until', 'when it expires, or can be deleted; NULL: never',
+    'processed_ahead', 'position ordering: later positions that were forced and processed',
+    'waiting', 'messages that wait for a predecessor',
+    'ready', 'messages that inbox_poll() can return',
+    'failed', 'failed messages: dead letters, and those that will be retried',
+    'processed', 'processed messages. A skipped one counts only with release conditions, and a skipped position never',
+    'paused', 'inbox_pause() has paused its sequence',
+    'blocked_on', 'the message types, the position or the message that the waiting messages wait for',
+    'oldest_waiting_at', 'since when the oldest of them has waited',
+    'expiring_soon', 'open, and three quarters of the retention are over',
+    'waits_for', 'the same as blocked_on, as an array');
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
 RETURNS TABLE (
@@ -9884,7 +9847,7 @@ BEGIN
     PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
 $script$, '@extschema@', home),
-replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
+replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP
         EXECUTE statement;

@@ -16,18 +16,17 @@ COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row
 COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
     'when the extension was created; the worker starts a few rounds later';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.last_run_at IS 'when the worker last ran';
-COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error of the worker';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the newest error happened';
-COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds of the worker in a row have failed';
 COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
 
 -- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and
 -- cannot distribute a view that calls a function with the row type of a table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
     OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
-    OUT gate_failures integer,
-    OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz, OUT failures integer,
-    OUT next_run_at timestamptz)
+    OUT gate_failures integer, OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz,
+    OUT failures integer, OUT next_run_at timestamptz)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
@@ -63,33 +62,20 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
 FROM @extschema@._inbox_read_status() AS s;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
-COMMENT ON COLUMN @extschema@.inbox_settings.preloaded IS
-    'the library is in shared_preload_libraries, so the background worker runs';
-COMMENT ON COLUMN @extschema@.inbox_settings.current_table IS 'the table of the ring that takes new claims';
-COMMENT ON COLUMN @extschema@.inbox_settings.current_since IS 'since when; NULL: since the beginning';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotations IS 'how often the ring has been rotated';
-COMMENT ON COLUMN @extschema@.inbox_settings.next_rotation_at IS 'when the ring can be rotated next; NULL: now';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_error IS 'the newest error of the background worker';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping IS 'the background worker is enabled';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_interval IS
-    'how often the background worker starts a round, and its time limit in each database';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_batch_size IS 'the batch_size of the background worker';
-COMMENT ON COLUMN @extschema@.inbox_settings.housekeeping_databases IS
-    'the databases of the background worker; NULL: all';
-COMMENT ON COLUMN @extschema@.inbox_settings.claim_retention IS
-    'how long a claim in the ring protects against duplicates';
-COMMENT ON COLUMN @extschema@.inbox_settings.dead_letter_retention IS 'how long a dead letter is kept';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_lock_timeout IS
-    'how long a rotation may block new claims; the default grows after failed attempts';
-COMMENT ON COLUMN @extschema@.inbox_settings.notify IS 'NOTIFY announces messages that are ready';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_run_at IS 'when the background worker last ran';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_error_at IS 'when that error happened';
-COMMENT ON COLUMN @extschema@.inbox_settings.failures IS
-    'how many rounds of the background worker in a row have failed';
-COMMENT ON COLUMN @extschema@.inbox_settings.next_run_at IS 'after a failure: when the background worker tries again';
-COMMENT ON COLUMN @extschema@.inbox_settings.claim_table_size IS
-    'the size of the current table from which older claims are packed';
-COMMENT ON COLUMN @extschema@.inbox_settings.last_housekeeping_at IS
-    'when inbox_housekeeping() last ran, whoever called it; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_settings.rotation_failures IS
-    'how many attempts in a row to lock the ring and its tables have failed';
+SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status',
+    'preloaded', 'the library is in shared_preload_libraries, so the background worker runs',
+    'current_table', 'the table of the ring that takes new claims',
+    'current_since', 'since when; NULL: since the beginning',
+    'rotations', 'how often the ring has been rotated',
+    'next_rotation_at', 'when the ring can be rotated next; NULL: now',
+    'housekeeping', 'the background worker is enabled',
+    'housekeeping_interval', 'how often the background worker starts a round, and its time limit in each database',
+    'housekeeping_batch_size', 'the batch_size of the background worker',
+    'housekeeping_databases', 'the databases of the background worker; NULL: all',
+    'claim_retention', 'how long a claim in the ring protects against duplicates',
+    'dead_letter_retention', 'how long a dead letter is kept',
+    'rotation_lock_timeout', 'how long a rotation may block new claims; the default grows after failed attempts',
+    'notify', 'NOTIFY announces messages that are ready',
+    'claim_table_size', 'the size of the current table from which older claims are packed',
+    'last_housekeeping_at', 'when inbox_housekeeping() last ran, whoever called it; NULL: never',
+    'rotation_failures', 'how many attempts in a row to lock the ring and its tables have failed');

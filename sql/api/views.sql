@@ -1,32 +1,5 @@
 -- Views of stored messages and instances, and inbox_lookup().
 
-CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
-SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
-    m.last_error,
-    m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name, i.context_id,
-    octet_length(m.payload) AS payload_size
-FROM @extschema@.sequenced_message m
-LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
-WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
-COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.id IS
-    'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.message_type IS 'the message type, or the plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.idempotence_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_instance_id IS
-    'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.position IS 'its place in the instance';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.state IS 'always FAILED';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.attempts IS 'failures so far';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.last_error IS 'the newest failure, or why the message was rejected';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.next_attempt_at IS 'always NULL';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.created_at IS 'when the message was stored';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.state_changed_at IS 'when it last failed';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.rejected IS 'its sequence does not accept it';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.sequence_name IS 'the sequence; NULL for a plain consumer''s message';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.context_id IS 'the context of the sequence instance';
-COMMENT ON COLUMN @extschema@.inbox_dead_letters.payload_size IS 'size of the payload in bytes; NULL: none is stored';
-
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
 SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
@@ -62,37 +35,40 @@ FROM @extschema@.sequenced_message m
 LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED';
 COMMENT ON VIEW @extschema@.inbox_messages IS 'Messages that are not processed yet, and what they wait for';
-COMMENT ON COLUMN @extschema@.inbox_messages.id IS 'the message_id for inbox_retry(), inbox_force() and inbox_skip()';
-COMMENT ON COLUMN @extschema@.inbox_messages.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_messages.name IS 'the plain consumer, or the sequence';
-COMMENT ON COLUMN @extschema@.inbox_messages.message_type IS 'the message type, or the plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_messages.idempotence_id IS 'the producer''s id of the message';
-COMMENT ON COLUMN @extschema@.inbox_messages.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_messages.context_id IS 'the context of the sequence instance';
-COMMENT ON COLUMN @extschema@.inbox_messages.position IS 'position ordering: the place in the instance, from 1';
-COMMENT ON COLUMN @extschema@.inbox_messages.state IS 'WAITING, READY or FAILED';
-COMMENT ON COLUMN @extschema@.inbox_messages.attempts IS 'failures so far';
-COMMENT ON COLUMN @extschema@.inbox_messages.last_error IS 'the newest failure, or why the message was rejected';
-COMMENT ON COLUMN @extschema@.inbox_messages.next_attempt_at IS
-    'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter';
-COMMENT ON COLUMN @extschema@.inbox_messages.status IS
-    'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)';
-COMMENT ON COLUMN @extschema@.inbox_messages.waits_for IS
-    'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}';
-COMMENT ON COLUMN @extschema@.inbox_messages.payload_size IS 'size of the payload in bytes; NULL: none is stored';
-COMMENT ON COLUMN @extschema@.inbox_messages.type IS 'the type that the consumer passed, or else message_type';
-COMMENT ON COLUMN @extschema@.inbox_messages.leased_until IS
-    'when its lease from inbox_poll() expires; NULL: it is not leased';
-COMMENT ON COLUMN @extschema@.inbox_messages.lease_expired_at IS
-    'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since';
-COMMENT ON COLUMN @extschema@.inbox_messages.paused IS 'inbox_pause() has paused its consumer';
-COMMENT ON COLUMN @extschema@.inbox_messages.invalid IS
-    'it was stored because inbox_take() refused it; last_error says why';
-COMMENT ON COLUMN @extschema@.inbox_messages.rejected_because IS
-    'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected';
-COMMENT ON COLUMN @extschema@.inbox_messages.forgiven_attempts IS 'failures before an operator last retried it';
-COMMENT ON COLUMN @extschema@.inbox_messages.created_at IS 'when the message was stored';
-COMMENT ON COLUMN @extschema@.inbox_messages.state_changed_at IS 'when its state last changed';
+SELECT @extschema@._inbox_comment_columns('inbox_messages', 'sequenced_message',
+    'id', 'the message_id for inbox_retry(), inbox_force() and inbox_skip()',
+    'kind', 'consumer or sequence',
+    'name', 'the plain consumer, or the sequence',
+    'context_id', 'the context of the sequence instance',
+    'state', 'WAITING, READY or FAILED',
+    'next_attempt_at', 'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter',
+    'status',
+        'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)',
+    'waits_for',
+        'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}',
+    'payload_size', 'size of the payload in bytes; NULL: none is stored',
+    'type', 'the type that the consumer passed, or else message_type',
+    'leased_until', 'when its lease from inbox_poll() expires; NULL: it is not leased',
+    'lease_expired_at',
+        'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since',
+    'paused', 'inbox_pause() has paused its consumer',
+    'invalid', 'it was stored because inbox_take() refused it; last_error says why',
+    'rejected_because',
+        'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected');
+
+CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
+SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
+    m.last_error, m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name,
+    i.context_id, octet_length(m.payload) AS payload_size
+FROM @extschema@.sequenced_message m
+LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
+COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
+SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages',
+    'state', 'always FAILED',
+    'next_attempt_at', 'always NULL',
+    'rejected', 'its sequence does not accept it',
+    'sequence_name', 'the sequence; NULL for a plain consumer''s message');
 
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
@@ -137,28 +113,19 @@ CROSS JOIN LATERAL (
                 @extschema@._inbox_waits_for(i.id, m.waiting_types))
     END AS waits_for) AS w;
 COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
-COMMENT ON COLUMN @extschema@.inbox_sequences.id IS 'the sequence_instance_id';
-COMMENT ON COLUMN @extschema@.inbox_sequences.sequence_name IS 'name of the sequence';
-COMMENT ON COLUMN @extschema@.inbox_sequences.context_id IS 'the context';
-COMMENT ON COLUMN @extschema@.inbox_sequences.state IS 'OPEN, CLOSED or EXPIRED';
-COMMENT ON COLUMN @extschema@.inbox_sequences.created_at IS 'when the instance was created';
-COMMENT ON COLUMN @extschema@.inbox_sequences.retain_until IS 'when it expires, or can be deleted; NULL: never';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed_ahead IS
-    'position ordering: later positions that were forced and processed';
-COMMENT ON COLUMN @extschema@.inbox_sequences.waiting IS 'messages that wait for a predecessor';
-COMMENT ON COLUMN @extschema@.inbox_sequences.ready IS 'messages that inbox_poll() can return';
-COMMENT ON COLUMN @extschema@.inbox_sequences.failed IS 'failed messages: dead letters, and those that will be retried';
-COMMENT ON COLUMN @extschema@.inbox_sequences.processed IS
-    'processed messages. A skipped one counts only with release conditions, and a skipped position never';
-COMMENT ON COLUMN @extschema@.inbox_sequences.skipped_positions IS
-    'position ordering: positions before next_position that were not processed';
-COMMENT ON COLUMN @extschema@.inbox_sequences.paused IS 'inbox_pause() has paused its sequence';
-COMMENT ON COLUMN @extschema@.inbox_sequences.next_position IS 'position ordering: the position that is processed next';
-COMMENT ON COLUMN @extschema@.inbox_sequences.blocked_on IS
-    'the message types, the position or the message that the waiting messages wait for';
-COMMENT ON COLUMN @extschema@.inbox_sequences.oldest_waiting_at IS 'since when the oldest of them has waited';
-COMMENT ON COLUMN @extschema@.inbox_sequences.expiring_soon IS 'open, and three quarters of the retention are over';
-COMMENT ON COLUMN @extschema@.inbox_sequences.waits_for IS 'the same as blocked_on, as an array';
+SELECT @extschema@._inbox_comment_columns('inbox_sequences', 'sequence_instance',
+    'sequence_name', 'name of the sequence',
+    'retain_until', 'when it expires, or can be deleted; NULL: never',
+    'processed_ahead', 'position ordering: later positions that were forced and processed',
+    'waiting', 'messages that wait for a predecessor',
+    'ready', 'messages that inbox_poll() can return',
+    'failed', 'failed messages: dead letters, and those that will be retried',
+    'processed', 'processed messages. A skipped one counts only with release conditions, and a skipped position never',
+    'paused', 'inbox_pause() has paused its sequence',
+    'blocked_on', 'the message types, the position or the message that the waiting messages wait for',
+    'oldest_waiting_at', 'since when the oldest of them has waited',
+    'expiring_soon', 'open, and three quarters of the retention are over',
+    'waits_for', 'the same as blocked_on, as an array');
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
 RETURNS TABLE (

@@ -60,8 +60,7 @@ END $$;
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
     name            text COLLATE "C" PRIMARY KEY,
     retention       interval NOT NULL,
-    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions' CHECK (
-        ordering IN ('conditions', 'position', 'arrival')),
+    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions',
     on_failure      text COLLATE "C" NOT NULL DEFAULT 'block' CHECK (on_failure = 'block' OR on_failure = 'skip'),
     recording_until timestamptz,
     expiry_grace    interval NOT NULL DEFAULT '0',
@@ -72,6 +71,9 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
 ALTER TABLE @extschema@.sequence_type
     ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
     ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT IF EXISTS sequence_type_ordering_check;
+ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
+    CHECK (ordering IN ('conditions', 'position', 'arrival'));
 COMMENT ON COLUMN @extschema@.sequence_type.options IS
     'the options of its ordering that messages uses, such as keepOrder';
 COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
@@ -91,16 +93,6 @@ COMMENT ON COLUMN @extschema@.sequence_type.messages IS 'the message types, as t
 COMMENT ON COLUMN @extschema@.sequence_type.required_types IS
     'the types that make an instance complete: all that are not optional; with position ordering, one of the final '
     'types';
-DO $$
-BEGIN
-    IF NOT EXISTS (SELECT FROM pg_constraint c
-        WHERE c.conrelid = '@extschema@.sequence_type'::regclass AND pg_get_constraintdef(c.oid) ~ 'arrival')
-    THEN
-        ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT sequence_type_ordering_check;
-        ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
-            CHECK (ordering IN ('conditions', 'position', 'arrival'));
-    END IF;
-END $$;
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequence_message_type (
     message_type      text COLLATE "C" PRIMARY KEY,
@@ -220,7 +212,6 @@ CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
     message_type   text COLLATE "C" PRIMARY KEY,
     idempotence_id text COLLATE "C"
 );
-COMMENT ON TABLE @extschema@._inbox_expiry_cursor IS 'internal';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
     'the last id that housekeeping has looked at; NULL: the round is complete';

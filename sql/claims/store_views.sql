@@ -62,15 +62,14 @@ JOIN @extschema@._inbox_stream_claim c ON c.name = chr(1) || t.message_type;
 COMMENT ON VIEW @extschema@.inbox_claims IS
     'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has '
     'their number';
-COMMENT ON COLUMN @extschema@.inbox_claims.kind IS 'consumer or sequence';
-COMMENT ON COLUMN @extschema@.inbox_claims.id1 IS 'the consumer, or the message type';
-COMMENT ON COLUMN @extschema@.inbox_claims.id2 IS 'the message id, or the idempotence id';
-COMMENT ON COLUMN @extschema@.inbox_claims.claimed_at IS 'when the message was claimed';
-COMMENT ON COLUMN @extschema@.inbox_claims.attributes IS 'what inbox_annotate() stored';
-COMMENT ON COLUMN @extschema@.inbox_claims.sequence_instance_id IS 'the sequence instance; NULL for a plain consumer';
-COMMENT ON COLUMN @extschema@.inbox_claims.processed_at IS
-    'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed with '
-    'inbox_claim()';
+SELECT @extschema@._inbox_comment_columns('inbox_claims', 'inbox_claim_0',
+    'kind', 'consumer or sequence',
+    'id1', 'the consumer, or the message type',
+    'id2', 'the message id, or the idempotence id',
+    'sequence_instance_id', 'the sequence instance; NULL for a plain consumer',
+    'processed_at',
+        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed '
+        'with inbox_claim()');
 
 -- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS

@@ -9,7 +9,6 @@
 CREATE UNLOGGED TABLE IF NOT EXISTS @extschema@._inbox_filter (page bytea NOT NULL) WITH (
     fillfactor = 10, autovacuum_enabled = off);
 ALTER TABLE @extschema@._inbox_filter ALTER page SET STORAGE PLAIN;
-COMMENT ON TABLE @extschema@._inbox_filter IS 'internal';
 COMMENT ON COLUMN @extschema@._inbox_filter.page IS
     'time of the last rotation, number of pages, number of this page, and sorted hashes of 4 bytes';
 

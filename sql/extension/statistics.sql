@@ -36,21 +36,21 @@ CREATE OR REPLACE VIEW @extschema@.inbox_stat AS
 COMMENT ON VIEW @extschema@.inbox_stat IS
     'What the functions have returned since the server started, by consumer and message type; needs '
     'shared_preload_libraries';
-COMMENT ON COLUMN @extschema@.inbox_stat.kind IS
-    'consumer, sequence, or others: all further names of all databases';
-COMMENT ON COLUMN @extschema@.inbox_stat.name IS 'the consumer, or the message type';
-COMMENT ON COLUMN @extschema@.inbox_stat.claimed IS 'claims that were won';
-COMMENT ON COLUMN @extschema@.inbox_stat.duplicate IS 'claims of duplicates';
-COMMENT ON COLUMN @extschema@.inbox_stat.in_flight IS 'messages for which inbox_try_claim() returned in_flight';
-COMMENT ON COLUMN @extschema@.inbox_stat.waited IS 'messages that had to wait for another transaction';
-COMMENT ON COLUMN @extschema@.inbox_stat.wait_time IS 'how long they waited, in milliseconds';
-COMMENT ON COLUMN @extschema@.inbox_stat.received_process IS 'messages for which inbox_receive() returned process';
-COMMENT ON COLUMN @extschema@.inbox_stat.received_buffered IS 'messages for which inbox_receive() returned buffered';
-COMMENT ON COLUMN @extschema@.inbox_stat.received_duplicate IS 'messages for which inbox_receive() returned duplicate';
-COMMENT ON COLUMN @extschema@.inbox_stat.received_direct IS 'messages for which inbox_receive() returned direct';
-COMMENT ON COLUMN @extschema@.inbox_stat.received_rejected IS 'messages for which inbox_receive() returned rejected';
-COMMENT ON COLUMN @extschema@.inbox_stat.received_in_flight IS 'messages for which inbox_receive() returned in_flight';
-COMMENT ON COLUMN @extschema@.inbox_stat.released IS 'messages that inbox_next() handed out';
-COMMENT ON COLUMN @extschema@.inbox_stat.retried IS 'those of them that had failed before';
-COMMENT ON COLUMN @extschema@.inbox_stat.failed IS 'failures that were recorded';
-COMMENT ON COLUMN @extschema@.inbox_stat.stats_since IS 'since when this row counts';
+SELECT @extschema@._inbox_comment_columns('inbox_stat', NULL,
+    'kind', 'consumer, sequence, or others: all further names of all databases',
+    'name', 'the consumer, or the message type',
+    'claimed', 'claims that were won',
+    'duplicate', 'claims of duplicates',
+    'in_flight', 'messages for which inbox_try_claim() returned in_flight',
+    'waited', 'messages that had to wait for another transaction',
+    'wait_time', 'how long they waited, in milliseconds',
+    'received_process', 'messages for which inbox_receive() returned process',
+    'received_buffered', 'messages for which inbox_receive() returned buffered',
+    'received_duplicate', 'messages for which inbox_receive() returned duplicate',
+    'received_direct', 'messages for which inbox_receive() returned direct',
+    'received_rejected', 'messages for which inbox_receive() returned rejected',
+    'received_in_flight', 'messages for which inbox_receive() returned in_flight',
+    'released', 'messages that inbox_next() handed out',
+    'retried', 'those of them that had failed before',
+    'failed', 'failures that were recorded',
+    'stats_since', 'since when this row counts');

@@ -89,6 +89,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
 @internals
     ('internal', 'owner', 'both', ARRAY[
         '_inbox_close_new_objects()',
+        '_inbox_comment_columns(text, text, text[])',
         '_inbox_drop_internals(oid[])',
         '_inbox_former_objects()',
         '_inbox_functions()',

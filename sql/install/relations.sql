@@ -1,4 +1,4 @@
--- Every table, view and sequence of the inbox, and the privileges on them. tests/install fails if one is missing.
+-- Every table, view and sequence of the inbox, and the privileges on them. A test fails if one is missing.
 
 -- inbox_reset() empties the tables that hold "state". A view holds "nothing", and a sequence "ids".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name text, edition text, holds text)

@@ -15,7 +15,6 @@ DO $$
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
         CREATE UNLOGGED SEQUENCE IF NOT EXISTS @extschema@._inbox_last_take_seq;
-        COMMENT ON SEQUENCE @extschema@._inbox_last_take_seq IS 'internal';
     END IF;
 END $$;
 

@@ -53,7 +53,7 @@ BEGIN
 @include sql/standalone.list
 @include sql/standalone/access.sql
 $script$, '@extschema@', home),
-replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE)', '~', chr(10)),
+replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP
         EXECUTE statement;

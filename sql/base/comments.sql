@@ -1,0 +1,20 @@
+-- Comments in the catalog.
+
+-- Comments on the columns of a relation. "own" has pairs of a column and its comment. The other columns inherit the
+-- comments of their namesakes in "source".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_comment_columns(target text, source text, VARIADIC own text[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    described record;
+BEGIN
+    FOR described IN
+        SELECT t.attname AS name,
+            coalesce(jsonb_object(own) ->> t.attname, col_description(s.attrelid, s.attnum)) AS comment
+        FROM pg_attribute t
+        LEFT JOIN pg_attribute s ON s.attrelid = ('@extschema@.' || source)::regclass AND s.attname = t.attname
+        WHERE t.attrelid = ('@extschema@.' || target)::regclass AND t.attnum > 0
+    LOOP
+        EXECUTE format('COMMENT ON COLUMN @extschema@.%I.%I IS %L', target, described.name, described.comment);
+    END LOOP;
+END $$;
