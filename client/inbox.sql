@@ -187,6 +187,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_check_count(text, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_batch_size(text, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_delay(text, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_snapshot_is_fixed()']),
     ('internal', 'any', 'both', ARRAY['_inbox_set_lock_timeout(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_default_settings()']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_setting(text)']),
@@ -295,6 +296,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_claim_range(text, text, timestamp with time zone, integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_stream_claims(integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_guard_commit(boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_as_text(bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_fast_find(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_stored(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_stores(bigint, text)']),
@@ -304,6 +306,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_count(text, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_begin_waits(text, text, text[], text[], text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_waits()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_no_payload()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_no_payload_text()']),
     ('internal', 'any', 'extension', ARRAY['_inbox_check_dump(regclass)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_write_filter()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_library_samples()']),
@@ -331,9 +335,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_of_line(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_releasable(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_waits_for(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
@@ -375,9 +377,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_releasable(sequence_type, sequence_instance, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_complete(sequence_type, bigint, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_closed_retention(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_waits_for(bigint, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_skip_may_release(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
     ('internal', 'any', 'both', ARRAY[
@@ -397,7 +399,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_close_instances(bigint[], interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_close_instances(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_message_has_passed(bigint)']),
     ('internal', 'any', 'both', ARRAY[
@@ -406,6 +408,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue_all(sequence_type, bigint[])']),
@@ -416,11 +419,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_dead(text, timestamp with time zone)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_first_if_all_wait(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_unfinished(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_notify(bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_promote_heads(bigint[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_mark_ready(bigint[], bigint[], timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_mark_ready(bigint[], bigint[], boolean, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_lease(bigint, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_position(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_position(text, bigint)']),
@@ -470,8 +473,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY[
         '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], boolean, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_no_payload()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_no_payload_text()']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_no_payload()']),
     ('internal', 'any', 'both', ARRAY['_inbox_payload(bytea, text)']),
@@ -502,15 +503,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'rval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], text[], bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_as_text(bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
@@ -1146,7 +1144,11 @@ BEGIN
             'The message is retried when this time is over.', 'Pass an interval such as ''5 minutes''.');
     END IF;
 END $$;
--- Lock timeouts.
+-- Isolation levels and lock timeouts.
+
+-- Whether the transaction keeps its first snapshot, so that a query can miss what was committed during a wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_is_fixed() RETURNS boolean
+LANGUAGE sql STABLE RETURN current_setting('transaction_isolation') <> 'read committed';
 
 -- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
 -- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
@@ -1551,7 +1553,7 @@ BEGIN
     END IF;
     hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r
         ORDER BY r.generation DESC LIMIT 1);
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         -- This raises 40001 if the claim was given back after the snapshot of this transaction.
         INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
         RETURNING b.hash INTO probe;
@@ -1660,7 +1662,7 @@ DECLARE
     newest bigint;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         -- A row whose xmax is 0 was not deleted, and shared locks on it would only create multixacts.
         PERFORM FROM @extschema@.inbox_claim_ring r WHERE r.generation >= 0 AND r.xmax <> 0 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
@@ -1704,7 +1706,7 @@ DECLARE
     has_runs      boolean;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_enter_ring();
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back
     END IF;
@@ -1785,7 +1787,7 @@ DECLARE
     duplicates    text[];
     inserted      text[];
 BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
     END IF;
     duplicates := @extschema@._inbox_find_sealed(type, keys, current_table);
@@ -1849,7 +1851,7 @@ BEGIN
         RETURN has_row;
     END IF;
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_enter_ring();
         -- Raises 40001 if the claim was given back after the snapshot.
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);
@@ -2659,8 +2661,7 @@ END $$;
 -- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
 --
 --     claim of                in the ring             in sequential_inbox_idempotence
---     ---------------------   ---------------------
--- ------------------------------------------------------------------
+--     ---------------------   ---------------------   ----------------------------------------
 --     a plain consumer        under its name          no
 --     a sequence that ends    no                      yes, and it is deleted with its instance
 --     a stream                under its stream name   too, if inbox_claim() made it
@@ -2727,7 +2728,7 @@ DECLARE
 BEGIN
     IF declared.name IS NOT NULL THEN
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
-        IF FOUND AND current_setting('transaction_isolation') <> 'read committed' THEN
+        IF FOUND AND @extschema@._inbox_snapshot_is_fixed() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         END IF;
@@ -2747,9 +2748,7 @@ BEGIN
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
             RETURN true;
-        ELSIF current_setting('transaction_isolation') = 'read committed'
-            AND NOT @extschema@._inbox_is_stream_name(name)
-        THEN
+        ELSIF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
             RETURN true;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
@@ -2908,7 +2907,7 @@ DECLARE
 BEGIN
     -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
     -- current table. An older snapshot could miss that rotation.
-    IF current_setting('transaction_isolation') = 'read committed'
+    IF NOT @extschema@._inbox_snapshot_is_fixed()
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
     THEN
@@ -3405,7 +3404,7 @@ DECLARE
 BEGIN
     IF sequence IS NULL THEN
         RETURN NULL;
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
         -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
         PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
     END IF;
@@ -3595,12 +3594,14 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Closes locked instances that are complete.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(instances bigint[], retention interval) RETURNS void
+-- Closes locked instances that are complete. An empty line has no claims to keep, but somebody may have just asked for
+-- its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(declared @extschema@.sequence_type, instances bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
-    expiry timestamptz := now + retention;
+    expiry timestamptz := now + CASE declared.ordering WHEN 'arrival' THEN '1 hour' ELSE declared.retention END;
 BEGIN
     UPDATE @extschema@.sequence_instance i SET
         state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),
@@ -3629,6 +3630,18 @@ SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next
     coalesce(m.leased_until, m.next_attempt_at) AS due_at
 FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
 
+-- Returns the message types that due messages of these sequences and plain consumers can have.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT unnest(consumers)
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
+              AND (m.next_attempt_at IS NULL) < true);
+END $$;
+
 -- With IS TRUE, the next two conditions only match their own indexes.
 CREATE OR REPLACE VIEW @extschema@._inbox_retries AS
 SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
@@ -3647,9 +3660,6 @@ WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
 
 -- Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY with
 -- LIMIT does so even in a plan that was made while the table was empty.
---
--- Only has_undecided and _inbox_first_if_all_wait() use the state order, to search once instead of for each state:
--- FAILED < INCOMING < READY < SKIPPED < WAITING.
 CREATE OR REPLACE VIEW @extschema@._inbox_line AS
 SELECT i.id, i.state, i.next_position, i.processed_ahead,
     (SELECT true FROM @extschema@.sequenced_message m
@@ -3674,18 +3684,8 @@ SELECT i.id, i.state, i.next_position, i.processed_ahead,
      ORDER BY m.position DESC LIMIT 1) AS last_skipped,
     (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = i.id ORDER BY r.position LIMIT 1) IS TRUE
         AS has_retry,
-    (SELECT true FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state < 'READY' LIMIT 1) IS TRUE AS has_undecided,
-    i.name
+    i.name, i.context_id
 FROM @extschema@.sequence_instance i;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_if_all_wait(instance bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN (
-        SELECT CASE m.state WHEN 'WAITING' THEN m.id END FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1);
-END $$;
 
 -- Whether an instance has a message that will still be processed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
@@ -3717,32 +3717,24 @@ BEGIN
         SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
 END $$;
 
--- Marks messages as READY: any of one instance, or one of each. A retry that was "due_since" earlier keeps that time.
--- Expects the instances to be locked.
+-- Marks messages as READY. It is cheaper if the caller knows that they "are_heads" then. A retry that was "due_since"
+-- earlier keeps that time. Expects the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
-    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
+    instances bigint[], messages bigint[], are_heads boolean, due_since timestamptz DEFAULT NULL)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    since     timestamptz := least(clock_timestamp(), due_since);
-    is_single boolean := cardinality(messages) = cardinality(instances);
-    all_due   boolean;
+    since timestamptz := least(clock_timestamp(), due_since);
 BEGIN
-    WITH marked AS (
-        UPDATE @extschema@.sequenced_message m SET
-            state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
-            next_attempt_at = CASE WHEN is_single AND (
-                SELECT true FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = m.sequence_instance_id AND o.state = 'READY' LIMIT 1) IS NULL THEN since
-            END,
-            leased_until = coalesce(m.leased_until, (
-                SELECT e.leased_until FROM @extschema@._inbox_run_end e
-                WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
-                ORDER BY e.position LIMIT 1))
-        WHERE m.id = ANY (messages)
-        RETURNING m.next_attempt_at)
-    SELECT count(m.next_attempt_at) = count(*) INTO all_due FROM marked m;
-    IF NOT all_due THEN
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
+        next_attempt_at = CASE WHEN are_heads THEN since END,
+        leased_until = coalesce(m.leased_until, (
+            SELECT e.leased_until FROM @extschema@._inbox_run_end e
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+            ORDER BY e.position LIMIT 1))
+    WHERE m.id = ANY (messages);
+    IF NOT are_heads THEN
         PERFORM @extschema@._inbox_promote_heads(instances);
     END IF;
     PERFORM @extschema@._inbox_notify(instances);
@@ -3883,7 +3875,7 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     failures integer;
 BEGIN
-    IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
+    IF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stored(type, key) THEN
         RETURN;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
@@ -3891,7 +3883,7 @@ BEGIN
     RETURNING m.attempts INTO failures;
     IF FOUND THEN
         PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_probe_record(type, key, instance);
     END IF;
 END $$;
@@ -4145,7 +4137,10 @@ BEGIN
                 FROM unnest(c.ns) AS u (n)) AS states
             FROM @extschema@._inbox_line l
             WHERE l.id = c.instance
-              AND CASE WHEN will_process THEN l.is_empty ELSE declared.options = '{}' AND NOT l.has_undecided END
+              AND CASE
+                  WHEN will_process THEN l.is_empty
+                  ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
+              END
             LIMIT 1) AS plan
         WHERE array_position(plan.states, NULL) IS NULL;
 END $$;
@@ -4279,9 +4274,11 @@ BEGIN
     END IF;
 
     SELECT bool_or(m.message_type = type AND m.idempotence_id = key) INTO is_own
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
-      AND m.position = place AND NOT m.rejected;     -- with the states, the index finds the position
+    FROM unnest('{WAITING,READY,FAILED,SKIPPED}'::text[]) AS s
+    CROSS JOIN LATERAL (     -- with "state IN (...)", the plan could read all messages of the instance
+        SELECT o.* FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance.id AND o.state = s AND o.position = place AND NOT o.rejected
+        OFFSET 0) AS m;
     IF is_own THEN
         RETURN NULL;
     ELSIF NOT is_own
@@ -4298,8 +4295,7 @@ END $$;
 -- position until it is resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    known @extschema@.sequenced_message,
-    OUT place bigint, OUT rejected_because text)
+    known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     place := coalesce(message.position, known.position);
@@ -4369,11 +4365,12 @@ BEGIN
         next := lower(multirange(int8range(next, NULL)) - done);
         EXIT WHEN next = 9223372036854775807 OR NOT has_stored;
         EXIT WHEN NOT EXISTS (
-            SELECT FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next
-              AND NOT m.rejected
-              AND (m.state = 'SKIPPED'
-                  OR declared.on_failure = 'skip' AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)));
+            SELECT FROM unnest(ARRAY['SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+            WHERE (
+                SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = next AND NOT m.rejected
+                  AND (s = 'SKIPPED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+                LIMIT 1));
         next := next + 1;
     END LOOP;
 
@@ -4464,23 +4461,29 @@ END $$;
 -- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
 -- open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters do
--- not. There is one query for each state, because then each one reads a single entry of an index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, line bigint)
-RETURNS bigint
+-- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
+-- others. With on_failure => 'skip', dead letters do not. There is one search for each state, because then each one
+-- reads a single entry of an index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
+    declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN least(
-        CASE declared.on_failure
-            WHEN 'skip' THEN (
-                SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = line ORDER BY 1 LIMIT 1)
-            ELSE (SELECT m.position FROM @extschema@.sequenced_message m
-                  WHERE m.sequence_instance_id = line AND m.state = 'FAILED' ORDER BY 1 LIMIT 1)
-        END,
-        (SELECT m.position FROM @extschema@.sequenced_message m
-         WHERE m.sequence_instance_id = line AND m.state = 'READY' ORDER BY 1 LIMIT 1),
-        (SELECT m.position FROM @extschema@.sequenced_message m
-         WHERE m.sequence_instance_id = line AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
+    -- After a take, usually all messages wait. One search shows that, because WAITING is last in the state order.
+    SELECT m.id, m.position, CASE m.state WHEN 'WAITING' THEN ARRAY[m.id] END INTO id, place, releasable
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = line ORDER BY m.state, m.position LIMIT 1;
+    IF NOT FOUND OR releasable IS NOT NULL THEN
+        RETURN;
+    END IF;
+    SELECT f.* INTO id, place, releasable
+    FROM (
+        (SELECT r.id, r.position, NULL FROM @extschema@._inbox_retries r
+         WHERE r.instance = line AND declared.on_failure = 'skip' ORDER BY 2 LIMIT 1)
+        UNION ALL
+        SELECT m.* FROM unnest(ARRAY['READY', 'WAITING', CASE declared.on_failure WHEN 'block' THEN 'FAILED' END]) AS s
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.position, CASE s WHEN 'WAITING' THEN ARRAY[o.id] END FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = line AND o.state = s ORDER BY 2 LIMIT 1) AS m) AS f
+    ORDER BY 2 LIMIT 1;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
@@ -4498,7 +4501,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
     OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND current_setting('transaction_isolation') = 'read committed' THEN
+    IF instance.id IS NULL AND NOT @extschema@._inbox_snapshot_is_fixed() THEN
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
             SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
@@ -4512,28 +4515,10 @@ BEGIN
         SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND m.idempotence_id = key),
             instance.id IS NULL AND (
-                SELECT i.state = 'OPEN'
-                    OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
-                FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context)
+                SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+                WHERE l.name = declared.name AND l.context_id = context)
         INTO is_stored, new_line;
     END IF;
-END $$;
-
--- Returns the first message in line, if it waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint)
-RETURNS bigint[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    first bigint := @extschema@._inbox_first_if_all_wait(instance);
-    place bigint;
-BEGIN
-    IF first IS NOT NULL THEN
-        RETURN ARRAY[first];
-    END IF;
-    place := @extschema@._inbox_first_in_line(declared, instance);
-    RETURN ARRAY(
-        SELECT m.id FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = place);
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -4541,20 +4526,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @exts
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_first_in_line(declared, instance) IS NULL
+    RETURN (@extschema@._inbox_first_in_line(declared, instance)).place IS NULL
         AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint)
-RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    first bigint := @extschema@._inbox_first_in_line(declared, instance);
-BEGIN
-    RETURN (
-        SELECT ARRAY['message ' || m.id] FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = first
-        LIMIT 1);
 END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
@@ -4569,20 +4542,28 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT c.ns[r], CASE WHEN r = 1 AND NOT line.holds_back THEN 'READY' ELSE 'WAITING' END, line.last + r
-        FROM @extschema@._inbox_by_instance(instances, ns) AS c
-        CROSS JOIN LATERAL (
-            SELECT greatest(0, l.last, l.last_failed) AS last, l.last IS NOT NULL OR l.is_blocked AS holds_back
-            FROM (
-                SELECT greatest(o.last_waiting, o.last_ready) AS last, NULL::bigint AS last_failed, false AS is_blocked
-                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_undecided
+        SELECT p.n, CASE WHEN p.rank = 1 AND NOT p.holds_back THEN 'READY' ELSE 'WAITING' END, p.last + p.rank
+        FROM (
+            SELECT unnest(c.ns) AS n, generate_subscripts(c.ns, 1) AS rank, greatest(0, l.last, l.last_failed) AS last,
+                l.last IS NOT NULL OR l.is_blocked AS holds_back
+            FROM @extschema@._inbox_by_instance(instances, ns) AS c
+            CROSS JOIN LATERAL (
+                -- The usual line has no failure and at most one READY message. The state order shows that with one
+                -- search, and the last WAITING message with another: FAILED < INCOMING < READY < SKIPPED < WAITING.
+                SELECT greatest(max(m.position), (
+                    SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance ORDER BY o.state DESC, o.position DESC LIMIT 1)),
+                    NULL, false
+                FROM (
+                    SELECT o.state, o.position FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 2) AS m
+                HAVING count(*) < 2 AND bool_and(m.state = 'READY') IS NOT FALSE
                 UNION ALL
                 SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
                     CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
                 FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
-                LIMIT 1) AS l) AS line
-        CROSS JOIN generate_subscripts(c.ns, 1) AS r
-        WHERE line.holds_back OR NOT will_process;
+                LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
+        WHERE p.holds_back OR NOT will_process;
 END $$;
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
@@ -4612,14 +4593,14 @@ END $$;
 -- goes to the end of the line. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
-    INOUT place bigint,
-    OUT decision text, OUT reason text, OUT rejected_because text)
+    INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
         place := coalesce(place, @extschema@._inbox_end_of_line(instance.id));
-        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        IF place > 1 AND instance.state = 'OPEN'
+            AND (@extschema@._inbox_first_in_line(declared, instance.id)).place < place
         THEN
             reason := 'waits for an earlier message of its context';
         END IF;
@@ -4654,8 +4635,7 @@ END $$;
 -- Where a failure stands. "known" is the record that the message already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    known @extschema@.sequenced_message,
-    OUT place bigint, OUT rejected_because text)
+    known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'position' THEN
@@ -4688,7 +4668,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(
 RETURNS bigint[]
 LANGUAGE sql AS $$
 SELECT CASE (declared).ordering
-    WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
+    WHEN 'arrival' THEN (@extschema@._inbox_first_in_line(declared, (instance).id)).releasable
     WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
 END $$;
@@ -4704,11 +4684,6 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
 END $$;
 
--- How long a complete instance is kept. An empty line has no claims, but somebody may have just asked for its id.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
-LANGUAGE sql IMMUTABLE AS $$
-SELECT CASE (declared).ordering WHEN 'arrival' THEN '1 hour' ELSE (declared).retention END $$;
-
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
 -- search_path of its user, so this one sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
@@ -4719,15 +4694,30 @@ BEGIN
     SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
     WHERE i.id = instance;
     RETURN CASE declared.ordering
-        WHEN 'arrival' THEN @extschema@._inbox_arrival_waits_for(declared, instance)
+        WHEN 'arrival' THEN nullif(
+            ARRAY['message ' || (@extschema@._inbox_first_in_line(declared, instance)).id], '{NULL}')
         WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
     END;
+END $$;
+
+-- Whether skipping a message of this type can release others. With conditions, only the first one of a type can, and
+-- looking at a few skipped messages is much cheaper than looking at all that wait.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_skip_may_release(
+    declared @extschema@.sequence_type, instance bigint, type text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.ordering <> 'conditions' OR @extschema@._inbox_conditions_have_line(declared) OR type NOT IN (
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'SKIPPED' LIMIT 20);
 END $$;
 
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL,
+    may_release boolean DEFAULT true)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -4739,18 +4729,18 @@ BEGIN
     ELSIF declared.ordering = 'position' THEN
         instance := @extschema@._inbox_advance(declared, instance, processed, has_stored);
     END IF;
-    IF has_stored AND @extschema@._inbox_stores(instance.id, 'WAITING') THEN
+    IF has_stored AND may_release THEN
         ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
-        IF ready <> '{}' THEN
-            PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
-            RETURN true;
-        END IF;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
-        PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    IF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
+    IF ready <> '{}' THEN
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready, declared.ordering = 'arrival'
+            OR cardinality(ready) = 1 AND NOT @extschema@._inbox_stores(instance.id, 'READY'));
+        RETURN true;
+    ELSIF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
         PERFORM @extschema@._inbox_promote_heads(ARRAY[instance.id]);
         RETURN true;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
+        PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
     END IF;
     RETURN false;
 END $$;
@@ -4831,10 +4821,12 @@ LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'conditions' THEN
         RETURN @extschema@._inbox_conditions_completed(declared, instances);
+    ELSIF declared.required_types = '{}' THEN
+        RETURN '{}';
     END IF;
     RETURN ARRAY(
         SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
-        WHERE declared.required_types <> '{}' AND @extschema@._inbox_position_is_complete(declared, i.id));
+        WHERE @extschema@._inbox_position_is_complete(declared, i.id));
 END $$;
 -- The steps in the life of a message, for all orderings. Every public function is made of them.
 
@@ -4852,9 +4844,8 @@ END $$;
 -- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
     declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance, place bigint,
-    decision text, reason text, rejected_because text, is_stored boolean, will_process boolean,
-    OUT stored bigint, OUT released boolean)
+    instance @extschema@.sequence_instance, place bigint, decision text, reason text, rejected_because text,
+    is_stored boolean, will_process boolean, OUT stored bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
@@ -4864,9 +4855,7 @@ BEGIN
             message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL
-            AND (is_stored OR current_setting('transaction_isolation') <> 'read committed')
-        THEN
+        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
             PERFORM @extschema@._inbox_resolve_failure(
                 message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
@@ -4945,6 +4934,29 @@ BEGIN
     RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
 END $$;
 
+-- Settles up to this many INCOMING messages of a sequence. Locks their instances, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    line     bigint := 0;
+    incoming bigint[];
+BEGIN
+    WHILE at_most > 0 LOOP
+        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
+        LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
+        FOR NO KEY UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        incoming := @extschema@._inbox_first_incoming(line, at_most);
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
+        at_most := at_most - cardinality(incoming);
+    END LOOP;
+END $$;
+
 -- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
 -- rejects it, or NULL if another transaction has claimed it. Expects the instance to be locked, and takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
@@ -4985,7 +4997,8 @@ BEGIN
         PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
     END IF;
     IF verdict.decision = 'process' THEN
-        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], message.next_attempt_at);
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
+            NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
     END IF;
     RETURN 'requeued';
 END $$;
@@ -5090,8 +5103,7 @@ END $$;
 -- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    known @extschema@.sequenced_message)
+    payload bytea, known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5120,9 +5132,8 @@ END $$;
 -- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
 -- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, needs_all boolean DEFAULT true,
-    OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
-    OUT message @extschema@.sequenced_message)
+    stored bigint, needs_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
+    OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF stored IS NULL THEN
@@ -5169,8 +5180,8 @@ END $$;
 -- "is_stored" says whether the message may have a record, and afterwards whether it has one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    INOUT place bigint,
-    will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text, OUT rejected_because text)
+    INOUT place bigint, will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text,
+    OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
     line    record;
@@ -5359,7 +5370,7 @@ RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF complete <> '{}' THEN
-        PERFORM @extschema@._inbox_close_instances(complete, @extschema@._inbox_closed_retention(declared));
+        PERFORM @extschema@._inbox_close_instances(declared, complete);
         IF NOT @extschema@._inbox_has_positions(declared) THEN
             touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
         END IF;
@@ -5392,10 +5403,9 @@ BEGIN
         SELECT FROM unnest(ns) AS n
         WHERE (SELECT true FROM @extschema@.sequenced_message m
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
-           OR instances[n] IS NULL AND contexts[n] IS NOT NULL
-              AND (SELECT i.state = 'OPEN'
-                  OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
-                   FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
+           OR instances[n] IS NULL AND contexts[n] IS NOT NULL AND (
+               SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+               WHERE l.name = declared.name AND l.context_id = contexts[n]))
     THEN
         RAISE SQLSTATE 'IB001';
     END IF;
@@ -5421,14 +5431,11 @@ BEGIN
             END AS successor
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
         CROSS JOIN LATERAL (
-            SELECT l.next_position, false AS has_incoming FROM @extschema@._inbox_line l
-            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_undecided
-                AND (l.next_position IS NULL OR (l.last_skipped >= l.next_position) IS NOT TRUE)) IS TRUE
-            UNION ALL
             SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
-            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND coalesce(
-                greatest(0, l.last_failed, l.last_skipped) < l.next_position,
-                declared.on_failure = 'skip' OR l.last_failed IS NULL)) IS TRUE
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND CASE
+                WHEN l.next_position IS NULL THEN declared.on_failure = 'skip' OR l.last_failed IS NULL
+                ELSE greatest(0, l.last_failed, l.last_skipped) < l.next_position
+            END) IS TRUE
             LIMIT 1) AS i
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
@@ -5511,7 +5518,7 @@ BEGIN
         ns := runs.ns;
         passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
         PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
-        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
+        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors, true);
         PERFORM @extschema@._inbox_update_instances(
             declared, passed, passed, runs.complete || @extschema@._inbox_completed_by_batch(declared, passed));
     END IF;
@@ -5709,6 +5716,14 @@ BEGIN
     more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
         OR more;
 END $$;
+-- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
+-- a producer.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
+LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
+LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
 -- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
 --
 -- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
@@ -5749,14 +5764,7 @@ END $$;
 -- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
 -- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
 
--- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
--- a producer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
-LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
-LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
-
+-- Whether one of the two arguments differs from its default, which each edition defines.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, payload_text text) RETURNS boolean
 LANGUAGE sql STABLE
 RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
@@ -5800,8 +5808,7 @@ LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consu
 -- "is_tombstone" is NULL if the payload was omitted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
     declared @extschema@.sequence_type, consumer text, key text, context text, is_tombstone boolean, type text,
-    place bigint,
-    message_key bytea, headers jsonb)
+    place bigint, message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5907,8 +5914,8 @@ END $$;
 
 -- Reads all that an ordinary delivery needs in one statement, so that the other lookups only run if they can succeed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_survey(
-    name text, type text, key text,
-    OUT is_paused boolean, OUT has_former boolean, OUT owner text, OUT is_stored boolean)
+    name text, type text, key text, OUT is_paused boolean, OUT has_former boolean, OUT owner text,
+    OUT is_stored boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
     SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name),
@@ -5922,8 +5929,7 @@ END $$;
 -- and "has_key" says whether it can be stored in its context. One that was kept before is "stored", or not "is_new".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_validate(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea,
-    is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
+    payload bytea, is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
     OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5976,9 +5982,8 @@ END $$;
 -- two results, see _inbox_validate(). Expects the declarations to be locked, and takes the gate of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, intent text,
-    has_former boolean, owner text, is_stored boolean,
-    OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
+    payload bytea, intent text, has_former boolean, owner text, is_stored boolean, OUT claim_names text[],
+    OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     key         text := message.idempotence_id;
@@ -6098,7 +6103,7 @@ BEGIN
     END IF;
     IF NOT is_new THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
     END IF;
     RETURN is_new;
@@ -6128,8 +6133,7 @@ END $$;
 -- lock gives it its place. Only a message that "is_stored" waits, because it already has a place.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[],
-    is_stored boolean, intent text)
+    claim_names text[], is_stored boolean, intent text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6183,9 +6187,8 @@ END $$;
 -- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
 -- else its record. Also returns what _inbox_open_message() returns.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
-    stored bigint, context text,
-    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
-    OUT message @extschema@.sequenced_message)
+    stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
+    OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
     opened  record := @extschema@._inbox_open_message(stored, false);
@@ -6244,11 +6247,12 @@ BEGIN
 END $$;
 
 -- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
--- _inbox_claim_in_turn() would have the same result, with twice the statements. Locks the instance.
+-- _inbox_claim_in_turn() would have the same result, with twice the statements. The library calls this, too.
+-- Expects the declarations to be locked. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS boolean
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance;
     head     bigint;
@@ -6306,8 +6310,7 @@ BEGIN
         IF claim.is_claimed AND action = 'put' THEN
             message.state := 'READY';
             PERFORM @extschema@._inbox_store_message(message, payload);
-        ELSIF claim.is_claimed AND (claim.is_stored OR current_setting('transaction_isolation') <> 'read committed')
-        THEN
+        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
             PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
         END IF;
     END IF;
@@ -6337,8 +6340,7 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -6385,8 +6387,7 @@ END;
 --     postponement   no                                                      after exactly "backoff"
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    cause text, error text, max_attempts integer, backoff interval)
+    payload bytea, cause text, error text, max_attempts integer, backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6415,8 +6416,7 @@ END $$;
 -- the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea,
-    claim_names text[], has_key boolean, problem text)
+    payload bytea, claim_names text[], has_key boolean, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6522,9 +6522,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL,
-    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -6701,8 +6700,7 @@ END $$;
 -- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
-    positions bigint[],
-    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
+    positions bigint[], labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
     OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6723,7 +6721,7 @@ BEGIN
         WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
         ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
     END;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         RETURN;
     END IF;
 
@@ -6858,41 +6856,6 @@ COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
 -- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
-
--- Returns the message types that due messages of these sequences and plain consumers can have.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN ARRAY(
-        SELECT unnest(consumers)
-        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-              AND (m.next_attempt_at IS NULL) < true);
-END $$;
-
--- Settles up to this many INCOMING messages of a sequence. Locks their instances.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
-    declared @extschema@.sequence_type, contexts text[], at_most integer)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    line     bigint := 0;
-    incoming bigint[];
-BEGIN
-    WHILE at_most > 0 LOOP
-        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
-        LIMIT 1;
-        EXIT WHEN NOT FOUND;
-        PERFORM FROM @extschema@.sequence_instance i
-        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
-        FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        incoming := @extschema@._inbox_first_incoming(line, at_most);
-        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
-        at_most := at_most - cardinality(incoming);
-    END LOOP;
-END $$;
 
 -- Returns the heads, retries and plain messages in these queues that have been due the longest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
@@ -7069,8 +7032,7 @@ END $$;
 -- one fills up with as many contexts as it takes. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
-    lease interval,
-    max_attempts integer, backoff interval)
+    lease interval, max_attempts integer, backoff interval)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -7128,17 +7090,6 @@ BEGIN
         wanted := at_most - cardinality(leased);
     END LOOP;
     RETURN leased;
-END $$;
-
--- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
-LANGUAGE plpgsql IMMUTABLE STRICT AS $$
-BEGIN
-    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
-    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
-EXCEPTION
-    WHEN data_exception THEN
-        RETURN NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(
@@ -7327,9 +7278,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    is_latest boolean := current_setting('transaction_isolation') = 'read committed';
-    claimed   text[];
-    message   text;
+    claimed text[];
+    message text;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     IF message_ids IS NULL THEN
@@ -7346,7 +7296,7 @@ BEGIN
     claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
-        WHERE NOT is_latest OR EXISTS (
+        WHERE @extschema@._inbox_snapshot_is_fixed() OR EXISTS (
             SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = consumer AND m.idempotence_id = new.id)
     LOOP
         PERFORM @extschema@._inbox_resolve_failure(consumer, message, NULL);
@@ -7416,7 +7366,7 @@ BEGIN
     FROM @extschema@.sequence_type s
     WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
     -- The usual case needs one query less.
-    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN
+    IF NOT FOUND OR @extschema@._inbox_snapshot_is_fixed() THEN
         declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
     END IF;
     IF declared.name IS NULL THEN
@@ -7459,10 +7409,9 @@ END $$;
 
 -- Locks the declarations and the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
-    message_type text, idempotence_id text, context_id text,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+    message_type text, idempotence_id text, context_id text, payload bytea, message_key bytea, headers jsonb,
+    "position" bigint, wait boolean, OUT decision text, OUT reason text, OUT sequence_instance_id bigint,
+    OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
@@ -7753,8 +7702,7 @@ END $$;
 -- takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    error text, retry_after interval)
+    payload bytea, error text, retry_after interval)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -7943,7 +7891,7 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message.id;
     END IF;
     PERFORM @extschema@._inbox_start_over(message);
-    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], false);
     RETURN true;
 END $$;
 
@@ -7965,9 +7913,11 @@ COMMENT ON FUNCTION @extschema@.inbox_force IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    opened  record := @extschema@._inbox_open_message(message_id);
-    message @extschema@.sequenced_message := opened.message;
+    now      timestamptz := clock_timestamp();
+    opened   record := @extschema@._inbox_open_message(message_id);
+    message  @extschema@.sequenced_message := opened.message;
+    releases boolean := @extschema@._inbox_skip_may_release(
+        opened.declared, message.sequence_instance_id, message.message_type);
 BEGIN
     IF message.id IS NULL OR NOT @extschema@._inbox_claim_stored(opened.declared, message) THEN
         RETURN false;
@@ -7992,7 +7942,7 @@ BEGIN
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
     WHERE m.id = message_id;
-    PERFORM @extschema@._inbox_release_successors(opened.declared, opened.instance);
+    PERFORM @extschema@._inbox_release_successors(opened.declared, opened.instance, NULL, releases);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip IS
@@ -8343,7 +8293,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         RAISE serialization_failure USING
             MESSAGE = 'a declaration can only be replaced or dropped at READ COMMITTED',
             HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
@@ -8496,8 +8446,8 @@ END $$;
 -- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
-    ordering text DEFAULT 'conditions',
-    on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
+    ordering text DEFAULT 'conditions', on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL,
+    expiry_grace interval DEFAULT '0')
 RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -8737,6 +8687,17 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN true;
 
+-- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+BEGIN
+    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
+    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
+EXCEPTION
+    WHEN data_exception THEN
+        RETURN NULL;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_plain(consumer, message_id);
 
@@ -8746,10 +8707,9 @@ LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence
 
 -- As an entry point it gets a generic plan. A custom plan would copy the payload.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-    message_type text, idempotence_id text, context_id text,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+    message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
@@ -8759,8 +8719,7 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_take_message(

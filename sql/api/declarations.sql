@@ -5,7 +5,7 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         RAISE serialization_failure USING
             MESSAGE = 'a declaration can only be replaced or dropped at READ COMMITTED',
             HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
@@ -158,8 +158,8 @@ END $$;
 -- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
-    ordering text DEFAULT 'conditions',
-    on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL, expiry_grace interval DEFAULT '0')
+    ordering text DEFAULT 'conditions', on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL,
+    expiry_grace interval DEFAULT '0')
 RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable

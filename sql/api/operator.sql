@@ -50,7 +50,7 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message.id;
     END IF;
     PERFORM @extschema@._inbox_start_over(message);
-    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id]);
+    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], false);
     RETURN true;
 END $$;
 
@@ -72,9 +72,11 @@ COMMENT ON FUNCTION @extschema@.inbox_force IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    opened  record := @extschema@._inbox_open_message(message_id);
-    message @extschema@.sequenced_message := opened.message;
+    now      timestamptz := clock_timestamp();
+    opened   record := @extschema@._inbox_open_message(message_id);
+    message  @extschema@.sequenced_message := opened.message;
+    releases boolean := @extschema@._inbox_skip_may_release(
+        opened.declared, message.sequence_instance_id, message.message_type);
 BEGIN
     IF message.id IS NULL OR NOT @extschema@._inbox_claim_stored(opened.declared, message) THEN
         RETURN false;
@@ -99,7 +101,7 @@ BEGIN
         state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
         payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
     WHERE m.id = message_id;
-    PERFORM @extschema@._inbox_release_successors(opened.declared, opened.instance);
+    PERFORM @extschema@._inbox_release_successors(opened.declared, opened.instance, NULL, releases);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_skip IS

@@ -1,8 +1,7 @@
 -- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
 --
 --     claim of                in the ring             in sequential_inbox_idempotence
---     ---------------------   ---------------------
--- ------------------------------------------------------------------
+--     ---------------------   ---------------------   ----------------------------------------
 --     a plain consumer        under its name          no
 --     a sequence that ends    no                      yes, and it is deleted with its instance
 --     a stream                under its stream name   too, if inbox_claim() made it
@@ -69,7 +68,7 @@ DECLARE
 BEGIN
     IF declared.name IS NOT NULL THEN
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
-        IF FOUND AND current_setting('transaction_isolation') <> 'read committed' THEN
+        IF FOUND AND @extschema@._inbox_snapshot_is_fixed() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         END IF;
@@ -89,9 +88,7 @@ BEGIN
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
             RETURN true;
-        ELSIF current_setting('transaction_isolation') = 'read committed'
-            AND NOT @extschema@._inbox_is_stream_name(name)
-        THEN
+        ELSIF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
             RETURN true;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
@@ -250,7 +247,7 @@ DECLARE
 BEGIN
     -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
     -- current table. An older snapshot could miss that rotation.
-    IF current_setting('transaction_isolation') = 'read committed'
+    IF NOT @extschema@._inbox_snapshot_is_fixed()
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
     THEN

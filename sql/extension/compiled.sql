@@ -28,17 +28,16 @@ LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_5_wrapper';
 
 -- The library receives a message that arrives in order. In all other cases, it calls _inbox_receive().
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-    message_type text, idempotence_id text, context_id text,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+    message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_6_wrapper';
 
--- The library takes a new message that may run now. In all other cases, it calls _inbox_take_message().
+-- The library takes a new message that may run now, and passes a stored one to _inbox_take_head(). In all other cases,
+-- it calls _inbox_take_message().
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
@@ -49,6 +48,10 @@ LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_guard_commit_6_wrapper';
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_done_6_wrapper';
+
+-- Returns NULL unless the bytes are text in UTF-8. SQL needs a subtransaction to find that out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'inbox_as_text_6_wrapper';
 
 -- Does _inbox_find_in_ring(). NULL: SQL must do it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]

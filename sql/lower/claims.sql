@@ -105,9 +105,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    is_latest boolean := current_setting('transaction_isolation') = 'read committed';
-    claimed   text[];
-    message   text;
+    claimed text[];
+    message text;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     IF message_ids IS NULL THEN
@@ -124,7 +123,7 @@ BEGIN
     claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
-        WHERE NOT is_latest OR EXISTS (
+        WHERE @extschema@._inbox_snapshot_is_fixed() OR EXISTS (
             SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = consumer AND m.idempotence_id = new.id)
     LOOP
         PERFORM @extschema@._inbox_resolve_failure(consumer, message, NULL);

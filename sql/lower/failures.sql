@@ -21,8 +21,7 @@ END $$;
 -- takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    error text, retry_after interval)
+    payload bytea, error text, retry_after interval)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -15,7 +15,7 @@ BEGIN
     FROM @extschema@.sequence_type s
     WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
     -- The usual case needs one query less.
-    IF NOT FOUND OR current_setting('transaction_isolation') <> 'read committed' THEN
+    IF NOT FOUND OR @extschema@._inbox_snapshot_is_fixed() THEN
         declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
     END IF;
     IF declared.name IS NULL THEN
@@ -58,10 +58,9 @@ END $$;
 
 -- Locks the declarations and the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
-    message_type text, idempotence_id text, context_id text,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+    message_type text, idempotence_id text, context_id text, payload bytea, message_key bytea, headers jsonb,
+    "position" bigint, wait boolean, OUT decision text, OUT reason text, OUT sequence_instance_id bigint,
+    OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     message  @extschema@.sequenced_message := @extschema@._inbox_new_message(

@@ -29,8 +29,8 @@ END $$;
 -- "is_stored" says whether the message may have a record, and afterwards whether it has one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    INOUT place bigint,
-    will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text, OUT rejected_because text)
+    INOUT place bigint, will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text,
+    OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
     line    record;

@@ -3,23 +3,29 @@
 -- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
 -- open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first place in line, or NULL if no message holds back others. With on_failure => 'skip', dead letters do
--- not. There is one query for each state, because then each one reads a single entry of an index.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(declared @extschema@.sequence_type, line bigint)
-RETURNS bigint
+-- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
+-- others. With on_failure => 'skip', dead letters do not. There is one search for each state, because then each one
+-- reads a single entry of an index.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
+    declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN least(
-        CASE declared.on_failure
-            WHEN 'skip' THEN (
-                SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = line ORDER BY 1 LIMIT 1)
-            ELSE (SELECT m.position FROM @extschema@.sequenced_message m
-                  WHERE m.sequence_instance_id = line AND m.state = 'FAILED' ORDER BY 1 LIMIT 1)
-        END,
-        (SELECT m.position FROM @extschema@.sequenced_message m
-         WHERE m.sequence_instance_id = line AND m.state = 'READY' ORDER BY 1 LIMIT 1),
-        (SELECT m.position FROM @extschema@.sequenced_message m
-         WHERE m.sequence_instance_id = line AND m.state = 'WAITING' ORDER BY 1 LIMIT 1));
+    -- After a take, usually all messages wait. One search shows that, because WAITING is last in the state order.
+    SELECT m.id, m.position, CASE m.state WHEN 'WAITING' THEN ARRAY[m.id] END INTO id, place, releasable
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = line ORDER BY m.state, m.position LIMIT 1;
+    IF NOT FOUND OR releasable IS NOT NULL THEN
+        RETURN;
+    END IF;
+    SELECT f.* INTO id, place, releasable
+    FROM (
+        (SELECT r.id, r.position, NULL FROM @extschema@._inbox_retries r
+         WHERE r.instance = line AND declared.on_failure = 'skip' ORDER BY 2 LIMIT 1)
+        UNION ALL
+        SELECT m.* FROM unnest(ARRAY['READY', 'WAITING', CASE declared.on_failure WHEN 'block' THEN 'FAILED' END]) AS s
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.position, CASE s WHEN 'WAITING' THEN ARRAY[o.id] END FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = line AND o.state = s ORDER BY 2 LIMIT 1) AS m) AS f
+    ORDER BY 2 LIMIT 1;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
@@ -37,7 +43,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
     OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND current_setting('transaction_isolation') = 'read committed' THEN
+    IF instance.id IS NULL AND NOT @extschema@._inbox_snapshot_is_fixed() THEN
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
             SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
@@ -51,28 +57,10 @@ BEGIN
         SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND m.idempotence_id = key),
             instance.id IS NULL AND (
-                SELECT i.state = 'OPEN'
-                    OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
-                FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context)
+                SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+                WHERE l.name = declared.name AND l.context_id = context)
         INTO is_stored, new_line;
     END IF;
-END $$;
-
--- Returns the first message in line, if it waits.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_releasable(declared @extschema@.sequence_type, instance bigint)
-RETURNS bigint[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    first bigint := @extschema@._inbox_first_if_all_wait(instance);
-    place bigint;
-BEGIN
-    IF first IS NOT NULL THEN
-        RETURN ARRAY[first];
-    END IF;
-    place := @extschema@._inbox_first_in_line(declared, instance);
-    RETURN ARRAY(
-        SELECT m.id FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state = 'WAITING' AND m.position = place);
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -80,20 +68,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @exts
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN @extschema@._inbox_first_in_line(declared, instance) IS NULL
+    RETURN (@extschema@._inbox_first_in_line(declared, instance)).place IS NULL
         AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_waits_for(declared @extschema@.sequence_type, instance bigint)
-RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    first bigint := @extschema@._inbox_first_in_line(declared, instance);
-BEGIN
-    RETURN (
-        SELECT ARRAY['message ' || m.id] FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance AND m.state IN ('WAITING', 'READY', 'FAILED') AND m.position = first
-        LIMIT 1);
 END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
@@ -108,18 +84,26 @@ BEGIN
         RETURN;
     END IF;
     RETURN QUERY
-        SELECT c.ns[r], CASE WHEN r = 1 AND NOT line.holds_back THEN 'READY' ELSE 'WAITING' END, line.last + r
-        FROM @extschema@._inbox_by_instance(instances, ns) AS c
-        CROSS JOIN LATERAL (
-            SELECT greatest(0, l.last, l.last_failed) AS last, l.last IS NOT NULL OR l.is_blocked AS holds_back
-            FROM (
-                SELECT greatest(o.last_waiting, o.last_ready) AS last, NULL::bigint AS last_failed, false AS is_blocked
-                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_undecided
+        SELECT p.n, CASE WHEN p.rank = 1 AND NOT p.holds_back THEN 'READY' ELSE 'WAITING' END, p.last + p.rank
+        FROM (
+            SELECT unnest(c.ns) AS n, generate_subscripts(c.ns, 1) AS rank, greatest(0, l.last, l.last_failed) AS last,
+                l.last IS NOT NULL OR l.is_blocked AS holds_back
+            FROM @extschema@._inbox_by_instance(instances, ns) AS c
+            CROSS JOIN LATERAL (
+                -- The usual line has no failure and at most one READY message. The state order shows that with one
+                -- search, and the last WAITING message with another: FAILED < INCOMING < READY < SKIPPED < WAITING.
+                SELECT greatest(max(m.position), (
+                    SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance ORDER BY o.state DESC, o.position DESC LIMIT 1)),
+                    NULL, false
+                FROM (
+                    SELECT o.state, o.position FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 2) AS m
+                HAVING count(*) < 2 AND bool_and(m.state = 'READY') IS NOT FALSE
                 UNION ALL
                 SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
                     CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
                 FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
-                LIMIT 1) AS l) AS line
-        CROSS JOIN generate_subscripts(c.ns, 1) AS r
-        WHERE line.holds_back OR NOT will_process;
+                LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
+        WHERE p.holds_back OR NOT will_process;
 END $$;

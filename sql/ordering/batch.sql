@@ -87,7 +87,7 @@ RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF complete <> '{}' THEN
-        PERFORM @extschema@._inbox_close_instances(complete, @extschema@._inbox_closed_retention(declared));
+        PERFORM @extschema@._inbox_close_instances(declared, complete);
         IF NOT @extschema@._inbox_has_positions(declared) THEN
             touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
         END IF;
@@ -120,10 +120,9 @@ BEGIN
         SELECT FROM unnest(ns) AS n
         WHERE (SELECT true FROM @extschema@.sequenced_message m
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
-           OR instances[n] IS NULL AND contexts[n] IS NOT NULL
-              AND (SELECT i.state = 'OPEN'
-                  OR (SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)
-                   FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = contexts[n]))
+           OR instances[n] IS NULL AND contexts[n] IS NOT NULL AND (
+               SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+               WHERE l.name = declared.name AND l.context_id = contexts[n]))
     THEN
         RAISE SQLSTATE 'IB001';
     END IF;
@@ -149,14 +148,11 @@ BEGIN
             END AS successor
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
         CROSS JOIN LATERAL (
-            SELECT l.next_position, false AS has_incoming FROM @extschema@._inbox_line l
-            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_undecided
-                AND (l.next_position IS NULL OR (l.last_skipped >= l.next_position) IS NOT TRUE)) IS TRUE
-            UNION ALL
             SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
-            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND coalesce(
-                greatest(0, l.last_failed, l.last_skipped) < l.next_position,
-                declared.on_failure = 'skip' OR l.last_failed IS NULL)) IS TRUE
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND CASE
+                WHEN l.next_position IS NULL THEN declared.on_failure = 'skip' OR l.last_failed IS NULL
+                ELSE greatest(0, l.last_failed, l.last_skipped) < l.next_position
+            END) IS TRUE
             LIMIT 1) AS i
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
@@ -239,7 +235,7 @@ BEGIN
         ns := runs.ns;
         passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
         PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
-        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors);
+        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors, true);
         PERFORM @extschema@._inbox_update_instances(
             declared, passed, passed, runs.complete || @extschema@._inbox_completed_by_batch(declared, passed));
     END IF;

@@ -197,7 +197,10 @@ BEGIN
                 FROM unnest(c.ns) AS u (n)) AS states
             FROM @extschema@._inbox_line l
             WHERE l.id = c.instance
-              AND CASE WHEN will_process THEN l.is_empty ELSE declared.options = '{}' AND NOT l.has_undecided END
+              AND CASE
+                  WHEN will_process THEN l.is_empty
+                  ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
+              END
             LIMIT 1) AS plan
         WHERE array_position(plan.states, NULL) IS NULL;
 END $$;

@@ -26,14 +26,14 @@ END $$;
 -- goes to the end of the line. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
-    INOUT place bigint,
-    OUT decision text, OUT reason text, OUT rejected_because text)
+    INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE declared.ordering
     WHEN 'arrival' THEN
         place := coalesce(place, @extschema@._inbox_end_of_line(instance.id));
-        IF place > 1 AND instance.state = 'OPEN' AND @extschema@._inbox_first_in_line(declared, instance.id) < place
+        IF place > 1 AND instance.state = 'OPEN'
+            AND (@extschema@._inbox_first_in_line(declared, instance.id)).place < place
         THEN
             reason := 'waits for an earlier message of its context';
         END IF;
@@ -68,8 +68,7 @@ END $$;
 -- Where a failure stands. "known" is the record that the message already has.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    known @extschema@.sequenced_message,
-    OUT place bigint, OUT rejected_because text)
+    known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'position' THEN
@@ -102,7 +101,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(
 RETURNS bigint[]
 LANGUAGE sql AS $$
 SELECT CASE (declared).ordering
-    WHEN 'arrival' THEN @extschema@._inbox_arrival_releasable(declared, (instance).id)
+    WHEN 'arrival' THEN (@extschema@._inbox_first_in_line(declared, (instance).id)).releasable
     WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
 END $$;
@@ -118,11 +117,6 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
 END $$;
 
--- How long a complete instance is kept. An empty line has no claims, but somebody may have just asked for its id.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_closed_retention(declared @extschema@.sequence_type) RETURNS interval
-LANGUAGE sql IMMUTABLE AS $$
-SELECT CASE (declared).ordering WHEN 'arrival' THEN '1 hour' ELSE (declared).retention END $$;
-
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
 -- search_path of its user, so this one sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
@@ -133,15 +127,30 @@ BEGIN
     SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
     WHERE i.id = instance;
     RETURN CASE declared.ordering
-        WHEN 'arrival' THEN @extschema@._inbox_arrival_waits_for(declared, instance)
+        WHEN 'arrival' THEN nullif(
+            ARRAY['message ' || (@extschema@._inbox_first_in_line(declared, instance)).id], '{NULL}')
         WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
     END;
+END $$;
+
+-- Whether skipping a message of this type can release others. With conditions, only the first one of a type can, and
+-- looking at a few skipped messages is much cheaper than looking at all that wait.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_skip_may_release(
+    declared @extschema@.sequence_type, instance bigint, type text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.ordering <> 'conditions' OR @extschema@._inbox_conditions_have_line(declared) OR type NOT IN (
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'SKIPPED' LIMIT 20);
 END $$;
 
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL,
+    may_release boolean DEFAULT true)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -153,18 +162,18 @@ BEGIN
     ELSIF declared.ordering = 'position' THEN
         instance := @extschema@._inbox_advance(declared, instance, processed, has_stored);
     END IF;
-    IF has_stored AND @extschema@._inbox_stores(instance.id, 'WAITING') THEN
+    IF has_stored AND may_release THEN
         ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
-        IF ready <> '{}' THEN
-            PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready);
-            RETURN true;
-        END IF;
-    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
-        PERFORM @extschema@._inbox_close_instances(ARRAY[instance.id], @extschema@._inbox_closed_retention(declared));
     END IF;
-    IF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
+    IF ready <> '{}' THEN
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready, declared.ordering = 'arrival'
+            OR cardinality(ready) = 1 AND NOT @extschema@._inbox_stores(instance.id, 'READY'));
+        RETURN true;
+    ELSIF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
         PERFORM @extschema@._inbox_promote_heads(ARRAY[instance.id]);
         RETURN true;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
+        PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
     END IF;
     RETURN false;
 END $$;
@@ -245,8 +254,10 @@ LANGUAGE plpgsql AS $$
 BEGIN
     IF declared.ordering = 'conditions' THEN
         RETURN @extschema@._inbox_conditions_completed(declared, instances);
+    ELSIF declared.required_types = '{}' THEN
+        RETURN '{}';
     END IF;
     RETURN ARRAY(
         SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
-        WHERE declared.required_types <> '{}' AND @extschema@._inbox_position_is_complete(declared, i.id));
+        WHERE @extschema@._inbox_position_is_complete(declared, i.id));
 END $$;

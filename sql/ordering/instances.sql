@@ -138,12 +138,14 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Closes locked instances that are complete.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(instances bigint[], retention interval) RETURNS void
+-- Closes locked instances that are complete. An empty line has no claims to keep, but somebody may have just asked for
+-- its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(declared @extschema@.sequence_type, instances bigint[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
-    expiry timestamptz := now + retention;
+    expiry timestamptz := now + CASE declared.ordering WHEN 'arrival' THEN '1 hour' ELSE declared.retention END;
 BEGIN
     UPDATE @extschema@.sequence_instance i SET
         state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),

@@ -14,9 +14,8 @@ END $$;
 -- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
     declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance, place bigint,
-    decision text, reason text, rejected_because text, is_stored boolean, will_process boolean,
-    OUT stored bigint, OUT released boolean)
+    instance @extschema@.sequence_instance, place bigint, decision text, reason text, rejected_because text,
+    is_stored boolean, will_process boolean, OUT stored bigint, OUT released boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     old bigint;
@@ -26,9 +25,7 @@ BEGIN
             message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL
-            AND (is_stored OR current_setting('transaction_isolation') <> 'read committed')
-        THEN
+        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
             PERFORM @extschema@._inbox_resolve_failure(
                 message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
@@ -107,6 +104,29 @@ BEGIN
     RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
 END $$;
 
+-- Settles up to this many INCOMING messages of a sequence. Locks their instances, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    line     bigint := 0;
+    incoming bigint[];
+BEGIN
+    WHILE at_most > 0 LOOP
+        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
+        LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
+        FOR NO KEY UPDATE SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        incoming := @extschema@._inbox_first_incoming(line, at_most);
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
+        at_most := at_most - cardinality(incoming);
+    END LOOP;
+END $$;
+
 -- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
 -- rejects it, or NULL if another transaction has claimed it. Expects the instance to be locked, and takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
@@ -147,7 +167,8 @@ BEGIN
         PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
     END IF;
     IF verdict.decision = 'process' THEN
-        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], message.next_attempt_at);
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
+            NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
     END IF;
     RETURN 'requeued';
 END $$;
@@ -252,8 +273,7 @@ END $$;
 -- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    known @extschema@.sequenced_message)
+    payload bytea, known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -282,9 +302,8 @@ END $$;
 -- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
 -- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, needs_all boolean DEFAULT true,
-    OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
-    OUT message @extschema@.sequenced_message)
+    stored bigint, needs_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
+    OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF stored IS NULL THEN

@@ -13,6 +13,18 @@ SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next
     coalesce(m.leased_until, m.next_attempt_at) AS due_at
 FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
 
+-- Returns the message types that due messages of these sequences and plain consumers can have.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT unnest(consumers)
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
+              AND (m.next_attempt_at IS NULL) < true);
+END $$;
+
 -- With IS TRUE, the next two conditions only match their own indexes.
 CREATE OR REPLACE VIEW @extschema@._inbox_retries AS
 SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
@@ -31,9 +43,6 @@ WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
 
 -- Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY with
 -- LIMIT does so even in a plan that was made while the table was empty.
---
--- Only has_undecided and _inbox_first_if_all_wait() use the state order, to search once instead of for each state:
--- FAILED < INCOMING < READY < SKIPPED < WAITING.
 CREATE OR REPLACE VIEW @extschema@._inbox_line AS
 SELECT i.id, i.state, i.next_position, i.processed_ahead,
     (SELECT true FROM @extschema@.sequenced_message m
@@ -58,18 +67,8 @@ SELECT i.id, i.state, i.next_position, i.processed_ahead,
      ORDER BY m.position DESC LIMIT 1) AS last_skipped,
     (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = i.id ORDER BY r.position LIMIT 1) IS TRUE
         AS has_retry,
-    (SELECT true FROM @extschema@.sequenced_message m
-     WHERE m.sequence_instance_id = i.id AND m.state < 'READY' LIMIT 1) IS TRUE AS has_undecided,
-    i.name
+    i.name, i.context_id
 FROM @extschema@.sequence_instance i;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_first_if_all_wait(instance bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN (
-        SELECT CASE m.state WHEN 'WAITING' THEN m.id END FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id = instance ORDER BY m.state, m.position LIMIT 1);
-END $$;
 
 -- Whether an instance has a message that will still be processed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
@@ -101,32 +100,24 @@ BEGIN
         SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
 END $$;
 
--- Marks messages as READY: any of one instance, or one of each. A retry that was "due_since" earlier keeps that time.
--- Expects the instances to be locked.
+-- Marks messages as READY. It is cheaper if the caller knows that they "are_heads" then. A retry that was "due_since"
+-- earlier keeps that time. Expects the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
-    instances bigint[], messages bigint[], due_since timestamptz DEFAULT NULL)
+    instances bigint[], messages bigint[], are_heads boolean, due_since timestamptz DEFAULT NULL)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    since     timestamptz := least(clock_timestamp(), due_since);
-    is_single boolean := cardinality(messages) = cardinality(instances);
-    all_due   boolean;
+    since timestamptz := least(clock_timestamp(), due_since);
 BEGIN
-    WITH marked AS (
-        UPDATE @extschema@.sequenced_message m SET
-            state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
-            next_attempt_at = CASE WHEN is_single AND (
-                SELECT true FROM @extschema@.sequenced_message o
-                WHERE o.sequence_instance_id = m.sequence_instance_id AND o.state = 'READY' LIMIT 1) IS NULL THEN since
-            END,
-            leased_until = coalesce(m.leased_until, (
-                SELECT e.leased_until FROM @extschema@._inbox_run_end e
-                WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
-                ORDER BY e.position LIMIT 1))
-        WHERE m.id = ANY (messages)
-        RETURNING m.next_attempt_at)
-    SELECT count(m.next_attempt_at) = count(*) INTO all_due FROM marked m;
-    IF NOT all_due THEN
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
+        next_attempt_at = CASE WHEN are_heads THEN since END,
+        leased_until = coalesce(m.leased_until, (
+            SELECT e.leased_until FROM @extschema@._inbox_run_end e
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+            ORDER BY e.position LIMIT 1))
+    WHERE m.id = ANY (messages);
+    IF NOT are_heads THEN
         PERFORM @extschema@._inbox_promote_heads(instances);
     END IF;
     PERFORM @extschema@._inbox_notify(instances);

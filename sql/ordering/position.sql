@@ -81,9 +81,11 @@ BEGIN
     END IF;
 
     SELECT bool_or(m.message_type = type AND m.idempotence_id = key) INTO is_own
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'READY', 'FAILED', 'SKIPPED')
-      AND m.position = place AND NOT m.rejected;     -- with the states, the index finds the position
+    FROM unnest('{WAITING,READY,FAILED,SKIPPED}'::text[]) AS s
+    CROSS JOIN LATERAL (     -- with "state IN (...)", the plan could read all messages of the instance
+        SELECT o.* FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance.id AND o.state = s AND o.position = place AND NOT o.rejected
+        OFFSET 0) AS m;
     IF is_own THEN
         RETURN NULL;
     ELSIF NOT is_own
@@ -100,8 +102,7 @@ END $$;
 -- position until it is resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    known @extschema@.sequenced_message,
-    OUT place bigint, OUT rejected_because text)
+    known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 BEGIN
     place := coalesce(message.position, known.position);
@@ -171,11 +172,12 @@ BEGIN
         next := lower(multirange(int8range(next, NULL)) - done);
         EXIT WHEN next = 9223372036854775807 OR NOT has_stored;
         EXIT WHEN NOT EXISTS (
-            SELECT FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = instance.id AND m.state IN ('SKIPPED', 'FAILED') AND m.position = next
-              AND NOT m.rejected
-              AND (m.state = 'SKIPPED'
-                  OR declared.on_failure = 'skip' AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)));
+            SELECT FROM unnest(ARRAY['SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+            WHERE (
+                SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = next AND NOT m.rejected
+                  AND (s = 'SKIPPED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+                LIMIT 1));
         next := next + 1;
     END LOOP;
 

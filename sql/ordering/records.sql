@@ -123,7 +123,7 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     failures integer;
 BEGIN
-    IF current_setting('transaction_isolation') = 'read committed' AND NOT @extschema@._inbox_is_stored(type, key) THEN
+    IF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stored(type, key) THEN
         RETURN;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
@@ -131,7 +131,7 @@ BEGIN
     RETURNING m.attempts INTO failures;
     IF FOUND THEN
         PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_probe_record(type, key, instance);
     END IF;
 END $$;

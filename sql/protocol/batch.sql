@@ -144,8 +144,7 @@ END $$;
 -- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
-    positions bigint[],
-    labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
+    positions bigint[], labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
     OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -166,7 +165,7 @@ BEGIN
         WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
         ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
     END;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF @extschema@._inbox_snapshot_is_fixed() THEN
         RETURN;
     END IF;
 

@@ -47,7 +47,7 @@ BEGIN
     END IF;
     IF NOT is_new THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
         PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
     END IF;
     RETURN is_new;
@@ -77,8 +77,7 @@ END $$;
 -- lock gives it its place. Only a message that "is_stored" waits, because it already has a place.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[],
-    is_stored boolean, intent text)
+    claim_names text[], is_stored boolean, intent text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -132,9 +131,8 @@ END $$;
 -- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
 -- else its record. Also returns what _inbox_open_message() returns.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
-    stored bigint, context text,
-    OUT is_claimed boolean, OUT declared @extschema@.sequence_type, OUT instance @extschema@.sequence_instance,
-    OUT message @extschema@.sequenced_message)
+    stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
+    OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
     opened  record := @extschema@._inbox_open_message(stored, false);

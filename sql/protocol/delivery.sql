@@ -1,14 +1,7 @@
 -- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
 -- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
 
--- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
--- a producer.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
-LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
-LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
-
+-- Whether one of the two arguments differs from its default, which each edition defines.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, payload_text text) RETURNS boolean
 LANGUAGE sql STABLE
 RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
@@ -52,8 +45,7 @@ LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consu
 -- "is_tombstone" is NULL if the payload was omitted.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
     declared @extschema@.sequence_type, consumer text, key text, context text, is_tombstone boolean, type text,
-    place bigint,
-    message_key bytea, headers jsonb)
+    place bigint, message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -159,8 +151,8 @@ END $$;
 
 -- Reads all that an ordinary delivery needs in one statement, so that the other lookups only run if they can succeed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_survey(
-    name text, type text, key text,
-    OUT is_paused boolean, OUT has_former boolean, OUT owner text, OUT is_stored boolean)
+    name text, type text, key text, OUT is_paused boolean, OUT has_former boolean, OUT owner text,
+    OUT is_stored boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
     SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name),
@@ -174,8 +166,7 @@ END $$;
 -- and "has_key" says whether it can be stored in its context. One that was kept before is "stored", or not "is_new".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_validate(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea,
-    is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
+    payload bytea, is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
     OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -228,9 +219,8 @@ END $$;
 -- two results, see _inbox_validate(). Expects the declarations to be locked, and takes the gate of the ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, intent text,
-    has_former boolean, owner text, is_stored boolean,
-    OUT claim_names text[], OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
+    payload bytea, intent text, has_former boolean, owner text, is_stored boolean, OUT claim_names text[],
+    OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
     key         text := message.idempotence_id;

@@ -28,8 +28,7 @@ END;
 --     postponement   no                                                      after exactly "backoff"
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea,
-    cause text, error text, max_attempts integer, backoff interval)
+    payload bytea, cause text, error text, max_attempts integer, backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -58,8 +57,7 @@ END $$;
 -- the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea,
-    claim_names text[], has_key boolean, problem text)
+    payload bytea, claim_names text[], has_key boolean, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -165,9 +163,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    error text DEFAULT NULL,
-    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

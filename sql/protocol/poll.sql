@@ -2,41 +2,6 @@
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the message types that due messages of these sequences and plain consumers can have.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
-LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN ARRAY(
-        SELECT unnest(consumers)
-        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-              AND (m.next_attempt_at IS NULL) < true);
-END $$;
-
--- Settles up to this many INCOMING messages of a sequence. Locks their instances.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
-    declared @extschema@.sequence_type, contexts text[], at_most integer)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    line     bigint := 0;
-    incoming bigint[];
-BEGIN
-    WHILE at_most > 0 LOOP
-        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
-        LIMIT 1;
-        EXIT WHEN NOT FOUND;
-        PERFORM FROM @extschema@.sequence_instance i
-        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
-        FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        incoming := @extschema@._inbox_first_incoming(line, at_most);
-        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
-        at_most := at_most - cardinality(incoming);
-    END LOOP;
-END $$;
-
 -- Returns the heads, retries and plain messages in these queues that have been due the longest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], queues text[], at_most bigint)
@@ -212,8 +177,7 @@ END $$;
 -- one fills up with as many contexts as it takes. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
-    lease interval,
-    max_attempts integer, backoff interval)
+    lease interval, max_attempts integer, backoff interval)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -271,17 +235,6 @@ BEGIN
         wanted := at_most - cardinality(leased);
     END LOOP;
     RETURN leased;
-END $$;
-
--- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
-LANGUAGE plpgsql IMMUTABLE STRICT AS $$
-BEGIN
-    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
-    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
-EXCEPTION
-    WHEN data_exception THEN
-        RETURN NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(

@@ -17,11 +17,12 @@ BEGIN
 END $$;
 
 -- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
--- _inbox_claim_in_turn() would have the same result, with twice the statements. Locks the instance.
+-- _inbox_claim_in_turn() would have the same result, with twice the statements. The library calls this, too.
+-- Expects the declarations to be locked. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS boolean
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance;
     head     bigint;
@@ -79,8 +80,7 @@ BEGIN
         IF claim.is_claimed AND action = 'put' THEN
             message.state := 'READY';
             PERFORM @extschema@._inbox_store_message(message, payload);
-        ELSIF claim.is_claimed AND (claim.is_stored OR current_setting('transaction_isolation') <> 'read committed')
-        THEN
+        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
             PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
         END IF;
     END IF;
@@ -110,8 +110,7 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

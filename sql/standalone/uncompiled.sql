@@ -53,6 +53,17 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN true;
 
+-- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+BEGIN
+    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
+    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
+EXCEPTION
+    WHEN data_exception THEN
+        RETURN NULL;
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_claim_plain(consumer, message_id);
 
@@ -62,10 +73,9 @@ LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence
 
 -- As an entry point it gets a generic plan. A custom plan would copy the payload.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
-    message_type text, idempotence_id text, context_id text,
-    payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
-    "position" bigint DEFAULT NULL, wait boolean DEFAULT true,
-    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+    message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
@@ -75,8 +85,7 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
-    type text DEFAULT NULL,
-    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
 LANGUAGE sql RETURN @extschema@._inbox_take_message(

@@ -161,6 +161,44 @@ fn a_new_message_in_order_needs_no_sql() {
 }
 
 #[test]
+fn the_head_of_a_line_skips_the_checks_of_a_delivery() {
+    let (_database, mut session) = with_extension(SET_UP);
+    for (consumer, label) in [
+        ("line", "any label"),
+        ("typed line", "a"),
+        ("numbers", "any label"),
+        ("ending", "e"),
+        ("order", "placed"),
+    ] {
+        let put = format!(
+            "SELECT inbox_put('{consumer}', 'm' || n, 'c', 'p', '{label}', n) FROM generate_series(1, 2) AS n"
+        );
+        let paused = format!("{put}; SELECT inbox_pause('{consumer}')");
+        for (before, [id, context, position], expected) in [
+            (&put, ["m1", "c", "1"], ("true", false)),
+            (&put, ["m2", "c", "2"], ("false", true)),
+            (&put, ["m1", "other", "1"], ("false", true)),
+            (&paused, ["m1", "c", "1"], ("false", true)),
+        ] {
+            let message = [consumer, id, context, label, position];
+            let (result, is_sql) = compare(&mut session, before, message);
+            assert_eq!((&*result, is_sql), expected, "{before}: {message:?}");
+        }
+        let call =
+            |payloads| format!("inbox_take('{consumer}', 'm1', 'c'{payloads}, type => '{label}')");
+        let (result, is_sql) = observe(&mut session, &put, &call(""));
+        assert!(
+            result.starts_with("true") && !is_sql,
+            "{consumer}: {result}"
+        );
+        assert_eq!(
+            observe(&mut session, &put, &call(", 'p', payload_text => 'q'")).0,
+            "22023"
+        );
+    }
+}
+
+#[test]
 fn everything_else_is_left_to_sql() {
     let (_database, mut session) = with_extension(SET_UP);
     let line = ["line", "m", "c", "", ""];

@@ -4,6 +4,7 @@ mod claims;
 mod forward;
 pub mod guard;
 mod lookups;
+mod payloads;
 mod receive;
 mod released;
 mod take;

@@ -1,10 +1,12 @@
-//! `inbox_take`, for a new message that may run now. `sql/protocol/delivery.sql` has the rules, and `_inbox_take_message()` gets every other call.
+//! `inbox_take`, for a new message that may run now, and for the head of a line. `sql/protocol/delivery.sql` has the rules, and
+//! `_inbox_take_message()` gets every other call.
 
 use pgrx::fcinfo::{pg_getarg, pg_getarg_datum};
 use pgrx::prelude::*;
 
 use super::forward::{CONVENTION, call_sql};
 use super::guard::guard_commit;
+use super::payloads::{hex, inbox_no_payload_6};
 use super::{simple_key, valid_key, waits};
 use crate::base::probe::{Key, Table};
 use crate::base::spi::Db;
@@ -20,7 +22,7 @@ use crate::statistics::{self, Counter, Kind};
 /// How the id begins under which SQL stores an invalid message.
 const SUBSTITUTE_ID: &str = "invalid:";
 
-/// The arguments of `inbox_take` that matter for a message that is not stored.
+/// The arguments of `inbox_take` that matter for a message that need not be stored.
 struct Delivery<'a> {
     consumer: Option<&'a str>,
     id: Option<&'a str>,
@@ -67,7 +69,7 @@ impl Payload {
 extern "C-unwind" fn inbox_take_6_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
     // SAFETY: Postgres passes a valid call of this function.
     unsafe {
-        let omitted = no_payload();
+        let omitted = inbox_no_payload_6();
         let delivery = Delivery {
             consumer: pg_getarg(call, 0),
             id: pg_getarg(call, 1),
@@ -76,7 +78,7 @@ extern "C-unwind" fn inbox_take_6_wrapper(call: pg_sys::FunctionCallInfo) -> pg_
             position: pg_getarg(call, 5),
             payloads: [
                 Payload::of(call, 3, &omitted),
-                Payload::of(call, 8, &hex(&omitted)),
+                Payload::of(call, 8, hex(&omitted).as_bytes()),
             ],
         };
         let is_taken = delivery.try_take(&Db::of(Script::V6, call));
@@ -107,7 +109,8 @@ impl Delivery<'_> {
 
     fn claim(&self, db: &Db) -> Fast<()> {
         let (consumer, id) = simple_key(self.consumer, self.id)?;
-        require(self.has_one_payload() && !id.starts_with(SUBSTITUTE_ID))?;
+        // SQL compares two payloads.
+        require(self.payloads != [Payload::Given; 2] && !id.starts_with(SUBSTITUTE_ID))?;
         match self.context {
             None => self.claim_plain(db, consumer, id),
             context => self.claim_in_order(db, valid_key(self.consumer, context)?, id),
@@ -115,6 +118,7 @@ impl Delivery<'_> {
     }
 
     fn claim_plain(&self, db: &Db, consumer: &str, id: &str) -> Fast<()> {
+        require(self.has_payload())?;
         Instances::lock_declarations(db)?;
         let records = Records::open(db)?;
         let is_unknown = || !records.contains(consumer, id);
@@ -128,10 +132,7 @@ impl Delivery<'_> {
     fn claim_in_order(&self, db: &Db, (consumer, context): (&str, &str), id: &str) -> Fast<()> {
         let inbox = Inbox::open(db)?;
         let (declared, message_type) = Declaration::of_consumer(db, consumer, self.label)?;
-        require(
-            !is_paused(db, consumer)?
-                && !has_former_name(db, consumer, self.label, Some(&declared))?,
-        )?;
+        require(!is_paused(db, consumer)?)?;
         let message = Message {
             message_type,
             id,
@@ -139,37 +140,22 @@ impl Delivery<'_> {
             position: self.position,
             may_be_plain: declared.is_untyped,
         };
-        inbox.receive(&declared, &message)?;
+        let is_received = self.has_payload()
+            && !has_former_name(db, consumer, self.label, Some(&declared))?
+            && inbox.receive(&declared, &message).is_ok();
+        if !is_received {
+            return inbox.take_head(&declared.sequence, &message);
+        }
         statistics::count(Kind::Sequence, message_type, Counter::ReceivedProcess, 1);
         Ok(())
     }
 
-    /// Whether the caller has passed one payload, which may be NULL. SQL compares two.
-    fn has_one_payload(&self) -> bool {
-        self.payloads != [Payload::Omitted; 2] && self.payloads != [Payload::Given; 2]
+    /// Whether the caller has passed a payload, which may be NULL. Only a new message needs one.
+    fn has_payload(&self) -> bool {
+        self.payloads != [Payload::Omitted; 2]
     }
 }
 
 fn is_paused(db: &Db, consumer: &str) -> Fast<bool> {
     Ok(Table::open(db, &PAUSED_CONSUMERS)?.contains(BY_KEY, [Key::Text(consumer)]))
-}
-
-/// Returns what `_inbox_no_payload()` returns. `_inbox_no_payload_text()` is the same in hexadecimal digits.
-fn no_payload() -> Vec<u8> {
-    // SAFETY: reads the state of this backend.
-    let (now, process) = unsafe {
-        (
-            pg_sys::GetCurrentTransactionStartTimestamp(),
-            pg_sys::MyProcPid,
-        )
-    };
-    [&b"omitted"[..], &now.to_be_bytes(), &process.to_be_bytes()].concat()
-}
-
-fn hex(bytes: &[u8]) -> Vec<u8> {
-    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
-    bytes
-        .iter()
-        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
-        .collect()
 }

@@ -344,12 +344,11 @@ fn a_new_batch_of_one_context_is_linear() {
     }
 }
 
-/// The recipe goes from the last message to the first, so that no skip releases the next one.
-fn assert_linear_skip(ordering: Ordering) {
+/// As the recipe does it: from the last message to the first, so that no skip releases the next one.
+fn assert_linear_skip(store: impl Fn(&mut Session, &str, u64) + Sync) {
     in_both_editions(|edition| {
         assert_growth(edition, Growth::Linear, 100, |session, name, size| {
-            ordering.declare(session, name);
-            session.run(&ordering.batch("put", name, 1, size, ALL));
+            store(session, name, size);
             let skip = format!(
                 "SELECT inbox_skip(id) FROM inbox_messages
                  WHERE name = '{name}' AND context_id = 'c0' ORDER BY position DESC, id DESC"
@@ -362,16 +361,50 @@ fn assert_linear_skip(ordering: Ordering) {
 }
 
 #[test]
-fn skipping_a_whole_context_is_linear_by_arrival() {
-    assert_linear_skip(Ordering::Arrival);
+fn skipping_a_whole_context_is_linear() {
+    for ordering in [
+        Ordering::Arrival,
+        Ordering::Position,
+        Ordering::Final,
+        Ordering::Conditions,
+    ] {
+        assert_linear_skip(|session, name, size| {
+            ordering.declare(session, name);
+            session.run(&ordering.batch("put", name, 1, size, ALL));
+        });
+    }
 }
 
 #[test]
-fn skipping_a_whole_context_is_linear_by_position() {
-    assert_linear_skip(Ordering::Position);
+fn skipping_messages_that_wait_for_a_condition_is_linear() {
+    assert_linear_skip(|session, name, size| {
+        session.run(&format!(
+            r#"SELECT inbox_declare_sequence('{name}', messages => '[{{"type": "{name}.start"}},
+                   {{"type": "{name}.step", "releaseCondition": {{"predecessor": "{name}.start"}}}}]')"#
+        ));
+        session.run(&Ordering::Conditions.batch("put", name, 1, size, ALL));
+    });
 }
 
+/// A plan that read all index entries of the context would fetch no further row, and few pages.
 #[test]
-fn skipping_a_whole_context_is_linear_with_conditions() {
-    assert_linear_skip(Ordering::Conditions);
+fn a_message_with_a_position_does_not_read_the_backlog_of_its_context() {
+    in_both_editions(|edition| {
+        let mut session = edition.session(&[]);
+        let [_, small, large] = [("warm", 20), ("small", 900), ("large", 9000)].map(|(name, size)| {
+            Ordering::Position.declare(&mut session, name);
+            session.run(&Ordering::Position.batch("put", name, 1, size, ALL));
+            let call = |verb: &str, n: u64| {
+                format!("SELECT WHERE inbox_{verb}('{name}', 'm{n}', 'c0', 'x', \"position\" => {n})")
+            };
+            [call("put", size + 1), call("take", 1)].map(|it| measure(&mut session, &it, 1).pages)
+        });
+        assert!(
+            small
+                .iter()
+                .zip(large)
+                .all(|(small, large)| large < small + 30),
+            "put and take read {small:?} pages, and {large:?} at ten times the backlog"
+        );
+    });
 }

@@ -1,0 +1,36 @@
+//! The defaults of the payload arguments, and payloads as text.
+
+use pgrx::prelude::*;
+
+/// `_inbox_no_payload()`
+#[pg_extern(sql = false)]
+pub fn inbox_no_payload_6() -> Vec<u8> {
+    // SAFETY: reads the state of this backend.
+    let (now, process) = unsafe {
+        (
+            pg_sys::GetCurrentTransactionStartTimestamp(),
+            pg_sys::MyProcPid,
+        )
+    };
+    [&b"omitted"[..], &now.to_be_bytes(), &process.to_be_bytes()].concat()
+}
+
+/// `_inbox_no_payload_text()`
+#[pg_extern(sql = false)]
+fn inbox_no_payload_text_6() -> String {
+    hex(&inbox_no_payload_6())
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+    bytes
+        .iter()
+        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
+        .collect()
+}
+
+/// `_inbox_as_text(bytes)`. A text of Postgres cannot contain NUL.
+#[pg_extern(sql = false)]
+fn inbox_as_text_6(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'))
+}
