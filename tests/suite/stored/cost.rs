@@ -403,7 +403,7 @@ fn a_message_with_a_position_does_not_read_the_backlog_of_its_context() {
             small
                 .iter()
                 .zip(large)
-                .all(|(small, large)| large < small + 30),
+                .all(|(small, large)| large < small + 15),
             "put and take read {small:?} pages, and {large:?} at ten times the backlog"
         );
     });
