@@ -338,7 +338,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_batch(sequence_type, text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
@@ -397,7 +396,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_first_position(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(sequence_type, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_close_instances(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
@@ -3555,10 +3555,29 @@ BEGIN
     END IF;
 END $$;
 
+-- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
+-- new rows stay locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first   bigint := @extschema@._inbox_first_position(declared);
+    missing text[] := ARRAY(
+        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
+BEGIN
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
+    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    ON CONFLICT DO NOTHING;
+END $$;
+
 -- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
 -- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
--- deadlock.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text)
+-- deadlock. But creating an instance locks it, so that comes before both, as it does with inbox_sequence(). Only an
+-- arrival stream at READ COMMITTED goes on without one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(
+    declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -3569,7 +3588,11 @@ BEGIN
     FROM @extschema@.sequenced_message m
     WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
     IF FOUND THEN
-        SELECT i.id INTO new FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
+        SELECT i.id INTO new FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
+        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_snapshot_is_fixed()) THEN
+            PERFORM @extschema@._inbox_create_instances(declared, ARRAY[context], NULL, '{1}');
+        END IF;
         PERFORM @extschema@._inbox_lock_instance(least(old, new));
         PERFORM @extschema@._inbox_lock_instance(old);
     END IF;
@@ -5162,7 +5185,7 @@ DECLARE
     line record;
 BEGIN
     LOOP
-        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
             line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key);
             EXIT WHEN line.new_line IS NOT TRUE;
@@ -5192,7 +5215,7 @@ BEGIN
     decision := 'duplicate';
     IF declared.ordering <> 'arrival' THEN
         IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+            PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         END IF;
         instance := CASE
             WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
@@ -5294,23 +5317,6 @@ BEGIN
     RETURN ARRAY(
         SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context)
         FROM unnest(contexts) AS c (context));
-END $$;
-
--- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
--- new rows stay locked.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
-    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
-    first   bigint := @extschema@._inbox_first_position(declared);
-    missing text[] := ARRAY(
-        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
-BEGIN
-    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
-    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
-    ON CONFLICT DO NOTHING;
 END $$;
 
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
@@ -7760,8 +7766,7 @@ BEGIN
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
         IF @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(
-                message_type, idempotence_id, instance.name, instance.context_id);
+            PERFORM @extschema@._inbox_lock_old_instance(declared, instance.context_id, message_type, idempotence_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;

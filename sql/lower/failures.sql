@@ -79,8 +79,7 @@ BEGIN
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
         IF @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(
-                message_type, idempotence_id, instance.name, instance.context_id);
+            PERFORM @extschema@._inbox_lock_old_instance(declared, instance.context_id, message_type, idempotence_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
     END IF;

@@ -11,7 +11,7 @@ DECLARE
     line record;
 BEGIN
     LOOP
-        PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
             line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key);
             EXIT WHEN line.new_line IS NOT TRUE;
@@ -41,7 +41,7 @@ BEGIN
     decision := 'duplicate';
     IF declared.ordering <> 'arrival' THEN
         IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(type, key, declared.name, context);
+            PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         END IF;
         instance := CASE
             WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)

@@ -13,23 +13,6 @@ BEGIN
         FROM unnest(contexts) AS c (context));
 END $$;
 
--- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
--- new rows stay locked.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
-    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
-    first   bigint := @extschema@._inbox_first_position(declared);
-    missing text[] := ARRAY(
-        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
-BEGIN
-    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
-    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
-    ON CONFLICT DO NOTHING;
-END $$;
-
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
 -- the new messages "ns" need. Returns the instance of each message, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(

@@ -99,10 +99,29 @@ BEGIN
     END IF;
 END $$;
 
+-- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
+-- new rows stay locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first   bigint := @extschema@._inbox_first_position(declared);
+    missing text[] := ARRAY(
+        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
+BEGIN
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
+    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    ON CONFLICT DO NOTHING;
+END $$;
+
 -- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
 -- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
--- deadlock.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(type text, key text, sequence text, context text)
+-- deadlock. But creating an instance locks it, so that comes before both, as it does with inbox_sequence(). Only an
+-- arrival stream at READ COMMITTED goes on without one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(
+    declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -113,7 +132,11 @@ BEGIN
     FROM @extschema@.sequenced_message m
     WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
     IF FOUND THEN
-        SELECT i.id INTO new FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = context;
+        SELECT i.id INTO new FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
+        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_snapshot_is_fixed()) THEN
+            PERFORM @extschema@._inbox_create_instances(declared, ARRAY[context], NULL, '{1}');
+        END IF;
         PERFORM @extschema@._inbox_lock_instance(least(old, new));
         PERFORM @extschema@._inbox_lock_instance(old);
     END IF;
