@@ -121,6 +121,7 @@ const WAITS: &[(&str, u32, &str, &str)] = &[
     ("billing", 1, "inbox_take('billing', 'stored', NULL, 'p'), inbox_done()", ""),
     ("line", 1, "inbox_take('line', 'm', 'c', 'p', 'a label'), inbox_done()", ""),
     ("line", 1, "inbox_take('line', 'stored', 'queue', 'p'), inbox_done()", ""),
+    ("line", 1, "inbox_take('line', 'head', 'pair'), inbox_done()", "inbox_take('line', 'behind', 'pair'), inbox_done()"),
     ("numbers", 1, "inbox_take('numbers', '1', 'c', 'p', NULL, 1), inbox_done()", ""),
     ("numbers", 1, "inbox_take('numbers', '2', 'c', 'p', NULL, 2), inbox_done()", "inbox_take('numbers', '3', 'c', 'p', NULL, 3), inbox_done()"),
     ("placed", 1, "inbox_take('order', 'x', 'c', 'p', 'placed'), inbox_done()", "inbox_take('order', 'y', 'c', 'p', 'placed'), inbox_done()"),
@@ -137,7 +138,8 @@ fn waits_are_counted() {
     winner.run(
         "SELECT inbox_sequence('order', 'c');
          SELECT inbox_declare_sequence('line', ordering => 'arrival'), inbox_declare_sequence('numbers', ordering => 'position');
-         SELECT inbox_put('billing', 'stored', NULL, 'p'), inbox_put('line', 'stored', 'queue', 'p')",
+         SELECT inbox_put('billing', 'stored', NULL, 'p'), inbox_put('line', 'stored', 'queue', 'p');
+         SELECT inbox_put('line', 'head', 'pair', 'p'), inbox_put('line', 'behind', 'pair', 'p')",
     );
     let waits = "SELECT coalesce(string_agg(name || ' ' || waited, ', '), '') FROM inbox_stat WHERE waited > 0";
     for (name, number, first, second) in WAITS {

@@ -98,19 +98,32 @@ extern "C" fn pg_finfo_inbox_take_6_wrapper() -> &'static pg_sys::Pg_finfo_recor
 impl Delivery<'_> {
     /// Returns false if SQL must decide.
     fn try_take(&self, db: &Db) -> bool {
-        let is_taken = self.claim(db).is_ok();
-        if is_taken {
-            guard_commit(db);
-        } else {
+        if self.claim(db).is_err() {
             waits::begin_for_take(db, [self.consumer, self.id, self.context], self.label);
+            if self.take_head(db).is_err() {
+                return false;
+            }
+            statistics::end_waits();
         }
-        is_taken
+        guard_commit(db);
+        true
+    }
+
+    /// A stored message needs no payload, but SQL compares two.
+    fn take_head(&self, db: &Db) -> Fast<()> {
+        let (consumer, id) = simple_key(self.consumer, self.id)?;
+        let (_, context) = valid_key(self.consumer, self.context)?;
+        require(self.payloads != [Payload::Given; 2])?;
+        Instances::lock_declarations(db)?;
+        let (_, message_type) = Declaration::of_consumer(db, consumer, self.label)?;
+        let records = Records::open(db)?;
+        require(records.contains(message_type, id) && !is_paused(db, consumer)?)?;
+        require(records.take_head(consumer, context, message_type, id))
     }
 
     fn claim(&self, db: &Db) -> Fast<()> {
         let (consumer, id) = simple_key(self.consumer, self.id)?;
-        // SQL compares two payloads.
-        require(self.payloads != [Payload::Given; 2] && !id.starts_with(SUBSTITUTE_ID))?;
+        require(self.has_one_payload() && !id.starts_with(SUBSTITUTE_ID))?;
         match self.context {
             None => self.claim_plain(db, consumer, id),
             context => self.claim_in_order(db, valid_key(self.consumer, context)?, id),
@@ -118,7 +131,6 @@ impl Delivery<'_> {
     }
 
     fn claim_plain(&self, db: &Db, consumer: &str, id: &str) -> Fast<()> {
-        require(self.has_payload())?;
         Instances::lock_declarations(db)?;
         let records = Records::open(db)?;
         let is_unknown = || !records.contains(consumer, id);
@@ -132,7 +144,10 @@ impl Delivery<'_> {
     fn claim_in_order(&self, db: &Db, (consumer, context): (&str, &str), id: &str) -> Fast<()> {
         let inbox = Inbox::open(db)?;
         let (declared, message_type) = Declaration::of_consumer(db, consumer, self.label)?;
-        require(!is_paused(db, consumer)?)?;
+        require(
+            !is_paused(db, consumer)?
+                && !has_former_name(db, consumer, self.label, Some(&declared))?,
+        )?;
         let message = Message {
             message_type,
             id,
@@ -140,19 +155,14 @@ impl Delivery<'_> {
             position: self.position,
             may_be_plain: declared.is_untyped,
         };
-        let is_received = self.has_payload()
-            && !has_former_name(db, consumer, self.label, Some(&declared))?
-            && inbox.receive(&declared, &message).is_ok();
-        if !is_received {
-            return inbox.take_head(&declared.sequence, &message);
-        }
+        inbox.receive(&declared, &message)?;
         statistics::count(Kind::Sequence, message_type, Counter::ReceivedProcess, 1);
         Ok(())
     }
 
-    /// Whether the caller has passed a payload, which may be NULL. Only a new message needs one.
-    fn has_payload(&self) -> bool {
-        self.payloads != [Payload::Omitted; 2]
+    /// Whether the caller has passed one payload, which may be NULL. SQL compares two.
+    fn has_one_payload(&self) -> bool {
+        self.payloads != [Payload::Omitted; 2] && self.payloads != [Payload::Given; 2]
     }
 }
 

@@ -9,21 +9,13 @@ mod position;
 pub mod records;
 pub mod waits;
 
-use pgrx::pg_sys::BuiltinOid::TEXTOID;
-
 use self::declared::{Declaration, Ordering, Sequence};
 use self::instances::Instances;
 use self::records::Records;
-use crate::base::spi::{Db, Statement, value};
+use crate::base::spi::Db;
 use crate::base::{Fast, require};
 use crate::claims::store::{Home, NewClaim, Sequenced};
 use crate::statistics::{Kind, Wait};
-
-static TAKE_HEAD: Statement = Statement::new(
-    "SELECT WHERE {s}_inbox_take_head( \
-         (SELECT s FROM {s}sequence_type s WHERE s.name OPERATOR(pg_catalog.=) $1), $2, $3, $4)",
-    &[TEXTOID; 4],
-);
 
 /// A message with a valid key and context.
 pub struct Message<'a> {
@@ -68,19 +60,6 @@ impl<'a> Inbox<'a> {
             Ordering::Conditions => conditions::receive(self, declared, message).map(Some),
             Ordering::Position => position::receive(self, declared, message).map(Some),
         }
-    }
-
-    /// Takes a stored message that is the head of its line. SQL has the rules; this only spares it the checks of the delivery.
-    pub fn take_head(&self, sequence: &Sequence, message: &Message<'_>) -> Fast<()> {
-        require(self.stores(message))?;
-        let _wait = self.wait_for_context(sequence, message);
-        let arguments = [
-            &*sequence.name,
-            message.context,
-            message.message_type,
-            message.id,
-        ];
-        require(self.db.execute(&TAKE_HEAD, &arguments.map(value)).len() == 1)
     }
 
     /// Ask again once nobody else can claim the message: until then, another transaction can store its failure.

@@ -12,6 +12,12 @@ static RESOLVE_FAILURE: Statement = Statement::new(
     &[TEXTOID, TEXTOID, INT8OID],
 );
 
+static TAKE_HEAD: Statement = Statement::new(
+    "SELECT WHERE {s}_inbox_take_head( \
+         (SELECT s FROM {s}sequence_type s WHERE s.name OPERATOR(pg_catalog.=) $1), $2, $3, $4)",
+    &[TEXTOID; 4],
+);
+
 pub struct Records<'a> {
     db: &'a Db,
     table: Table,
@@ -43,6 +49,12 @@ impl<'a> Records<'a> {
                 .contains(BY_INSTANCE, [instance, Key::Text(state)]),
             None => self.table.contains(BY_INSTANCE, [instance]),
         }
+    }
+
+    /// Lets SQL take a message if it is the head of its line. The caller has locked the declarations.
+    pub fn take_head(&self, sequence: &str, context: &str, name: &str, id: &str) -> bool {
+        let arguments = [sequence, context, name, id].map(value);
+        self.db.execute(&TAKE_HEAD, &arguments).len() == 1
     }
 
     /// Deletes an earlier failure of a message that was just claimed.
