@@ -187,7 +187,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_check_count(text, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_batch_size(text, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_delay(text, interval)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_snapshot_is_fixed()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_keeps_snapshot()']),
     ('internal', 'any', 'both', ARRAY['_inbox_set_lock_timeout(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_default_settings()']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_setting(text)']),
@@ -1147,7 +1147,7 @@ END $$;
 -- Isolation levels and lock timeouts.
 
 -- Whether the transaction keeps its first snapshot, so that a query can miss what was committed during a wait.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_is_fixed() RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keeps_snapshot() RETURNS boolean
 LANGUAGE sql STABLE RETURN current_setting('transaction_isolation') <> 'read committed';
 
 -- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
@@ -1162,8 +1162,8 @@ BEGIN
 END $$;
 -- Comments in the catalog.
 
--- Comments on the columns of a relation. "own" has pairs of a column and its comment. The other columns inherit the
--- comments of their namesakes in "source".
+-- Sets the column comments of "target". "own" has pairs of a column name and its comment. Any other column inherits
+-- the comment of the column with the same name in "source".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_comment_columns(target text, source text, VARIADIC own text[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -1553,7 +1553,7 @@ BEGIN
     END IF;
     hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r
         ORDER BY r.generation DESC LIMIT 1);
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- This raises 40001 if the claim was given back after the snapshot of this transaction.
         INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
         RETURNING b.hash INTO probe;
@@ -1662,7 +1662,7 @@ DECLARE
     newest bigint;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- A row whose xmax is 0 was not deleted, and shared locks on it would only create multixacts.
         PERFORM FROM @extschema@.inbox_claim_ring r WHERE r.generation >= 0 AND r.xmax <> 0 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
@@ -1706,7 +1706,7 @@ DECLARE
     has_runs      boolean;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_enter_ring();
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back
     END IF;
@@ -1787,7 +1787,7 @@ DECLARE
     duplicates    text[];
     inserted      text[];
 BEGIN
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
     END IF;
     duplicates := @extschema@._inbox_find_sealed(type, keys, current_table);
@@ -1851,7 +1851,7 @@ BEGIN
         RETURN has_row;
     END IF;
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_enter_ring();
         -- Raises 40001 if the claim was given back after the snapshot.
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);
@@ -2728,7 +2728,7 @@ DECLARE
 BEGIN
     IF declared.name IS NOT NULL THEN
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
-        IF FOUND AND @extschema@._inbox_snapshot_is_fixed() THEN
+        IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         END IF;
@@ -2748,7 +2748,7 @@ BEGIN
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
             RETURN true;
-        ELSIF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stream_name(name) THEN
+        ELSIF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
             RETURN true;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
@@ -2907,7 +2907,7 @@ DECLARE
 BEGIN
     -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
     -- current table. An older snapshot could miss that rotation.
-    IF NOT @extschema@._inbox_snapshot_is_fixed()
+    IF NOT @extschema@._inbox_keeps_snapshot()
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
     THEN
@@ -3404,7 +3404,7 @@ DECLARE
 BEGIN
     IF sequence IS NULL THEN
         RETURN NULL;
-    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
         -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
         PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
     END IF;
@@ -3574,8 +3574,8 @@ END $$;
 
 -- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
 -- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
--- deadlock. But creating an instance locks it, so that comes before both, as it does with inbox_sequence(). Only an
--- arrival stream at READ COMMITTED goes on without one.
+-- deadlock. A missing instance is created before either lock, because its creation locks it, and inbox_sequence() does
+-- that first, too. An arrival stream at READ COMMITTED needs no instance for the new context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS void
@@ -3590,7 +3590,7 @@ BEGIN
     IF FOUND THEN
         SELECT i.id INTO new FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context;
-        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_snapshot_is_fixed()) THEN
+        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_keeps_snapshot()) THEN
             PERFORM @extschema@._inbox_create_instances(declared, ARRAY[context], NULL, '{1}');
         END IF;
         PERFORM @extschema@._inbox_lock_instance(least(old, new));
@@ -3898,7 +3898,7 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     failures integer;
 BEGIN
-    IF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stored(type, key) THEN
+    IF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stored(type, key) THEN
         RETURN;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
@@ -3906,7 +3906,7 @@ BEGIN
     RETURNING m.attempts INTO failures;
     IF FOUND THEN
         PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
-    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_probe_record(type, key, instance);
     END IF;
 END $$;
@@ -4485,8 +4485,7 @@ END $$;
 -- open instance, so a message that need not wait writes nothing but its claim.
 
 -- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
--- others. With on_failure => 'skip', dead letters do not. There is one search for each state, because then each one
--- reads a single entry of an index.
+-- others. With on_failure => 'skip', dead letters do not.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
     declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
@@ -4497,6 +4496,7 @@ BEGIN
     IF NOT FOUND OR releasable IS NOT NULL THEN
         RETURN;
     END IF;
+    -- Otherwise each state has its own search, which reads a single entry of an index.
     SELECT f.* INTO id, place, releasable
     FROM (
         (SELECT r.id, r.position, NULL FROM @extschema@._inbox_retries r
@@ -4524,7 +4524,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
     OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND NOT @extschema@._inbox_snapshot_is_fixed() THEN
+    IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
             SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
@@ -4878,7 +4878,7 @@ BEGIN
             message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
+        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
             PERFORM @extschema@._inbox_resolve_failure(
                 message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;
@@ -6109,7 +6109,7 @@ BEGIN
     END IF;
     IF NOT is_new THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
-    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
     END IF;
     RETURN is_new;
@@ -6316,7 +6316,7 @@ BEGIN
         IF claim.is_claimed AND action = 'put' THEN
             message.state := 'READY';
             PERFORM @extschema@._inbox_store_message(message, payload);
-        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
+        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
             PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
         END IF;
     END IF;
@@ -6727,7 +6727,7 @@ BEGIN
         WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
         ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
     END;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         RETURN;
     END IF;
 
@@ -7302,7 +7302,7 @@ BEGIN
     claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
-        WHERE @extschema@._inbox_snapshot_is_fixed() OR EXISTS (
+        WHERE @extschema@._inbox_keeps_snapshot() OR EXISTS (
             SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = consumer AND m.idempotence_id = new.id)
     LOOP
         PERFORM @extschema@._inbox_resolve_failure(consumer, message, NULL);
@@ -7372,7 +7372,7 @@ BEGIN
     FROM @extschema@.sequence_type s
     WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
     -- The usual case needs one query less.
-    IF NOT FOUND OR @extschema@._inbox_snapshot_is_fixed() THEN
+    IF NOT FOUND OR @extschema@._inbox_keeps_snapshot() THEN
         declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
     END IF;
     IF declared.name IS NULL THEN
@@ -8298,7 +8298,7 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         RAISE serialization_failure USING
             MESSAGE = 'a declaration can only be replaced or dropped at READ COMMITTED',
             HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';

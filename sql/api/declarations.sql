@@ -5,7 +5,7 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         RAISE serialization_failure USING
             MESSAGE = 'a declaration can only be replaced or dropped at READ COMMITTED',
             HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';

@@ -1,7 +1,7 @@
 -- Comments in the catalog.
 
--- Comments on the columns of a relation. "own" has pairs of a column and its comment. The other columns inherit the
--- comments of their namesakes in "source".
+-- Sets the column comments of "target". "own" has pairs of a column name and its comment. Any other column inherits
+-- the comment of the column with the same name in "source".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_comment_columns(target text, source text, VARIADIC own text[])
 RETURNS void
 LANGUAGE plpgsql AS $$

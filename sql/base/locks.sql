@@ -1,7 +1,7 @@
 -- Isolation levels and lock timeouts.
 
 -- Whether the transaction keeps its first snapshot, so that a query can miss what was committed during a wait.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_is_fixed() RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keeps_snapshot() RETURNS boolean
 LANGUAGE sql STABLE RETURN current_setting('transaction_isolation') <> 'read committed';
 
 -- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does

@@ -117,7 +117,7 @@ BEGIN
     END IF;
     hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r
         ORDER BY r.generation DESC LIMIT 1);
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- This raises 40001 if the claim was given back after the snapshot of this transaction.
         INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
         RETURNING b.hash INTO probe;

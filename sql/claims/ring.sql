@@ -15,7 +15,7 @@ DECLARE
     newest bigint;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- A row whose xmax is 0 was not deleted, and shared locks on it would only create multixacts.
         PERFORM FROM @extschema@.inbox_claim_ring r WHERE r.generation >= 0 AND r.xmax <> 0 FOR KEY SHARE;
         PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
@@ -59,7 +59,7 @@ DECLARE
     has_runs      boolean;
 BEGIN
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_enter_ring();
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back
     END IF;
@@ -140,7 +140,7 @@ DECLARE
     duplicates    text[];
     inserted      text[];
 BEGIN
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
     END IF;
     duplicates := @extschema@._inbox_find_sealed(type, keys, current_table);
@@ -204,7 +204,7 @@ BEGIN
         RETURN has_row;
     END IF;
     PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_enter_ring();
         -- Raises 40001 if the claim was given back after the snapshot.
         PERFORM @extschema@._inbox_lock_plain_claim(type, key);

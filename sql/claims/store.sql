@@ -68,7 +68,7 @@ DECLARE
 BEGIN
     IF declared.name IS NOT NULL THEN
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
-        IF FOUND AND @extschema@._inbox_snapshot_is_fixed() THEN
+        IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
         END IF;
@@ -88,7 +88,7 @@ BEGIN
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
             RETURN true;
-        ELSIF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stream_name(name) THEN
+        ELSIF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
             RETURN true;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
@@ -247,7 +247,7 @@ DECLARE
 BEGIN
     -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
     -- current table. An older snapshot could miss that rotation.
-    IF NOT @extschema@._inbox_snapshot_is_fixed()
+    IF NOT @extschema@._inbox_keeps_snapshot()
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
     THEN

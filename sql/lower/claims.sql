@@ -123,7 +123,7 @@ BEGIN
     claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
-        WHERE @extschema@._inbox_snapshot_is_fixed() OR EXISTS (
+        WHERE @extschema@._inbox_keeps_snapshot() OR EXISTS (
             SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = consumer AND m.idempotence_id = new.id)
     LOOP
         PERFORM @extschema@._inbox_resolve_failure(consumer, message, NULL);

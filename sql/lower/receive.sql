@@ -15,7 +15,7 @@ BEGIN
     FROM @extschema@.sequence_type s
     WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
     -- The usual case needs one query less.
-    IF NOT FOUND OR @extschema@._inbox_snapshot_is_fixed() THEN
+    IF NOT FOUND OR @extschema@._inbox_keeps_snapshot() THEN
         declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
     END IF;
     IF declared.name IS NULL THEN

@@ -4,8 +4,7 @@
 -- open instance, so a message that need not wait writes nothing but its claim.
 
 -- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
--- others. With on_failure => 'skip', dead letters do not. There is one search for each state, because then each one
--- reads a single entry of an index.
+-- others. With on_failure => 'skip', dead letters do not.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
     declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
@@ -16,6 +15,7 @@ BEGIN
     IF NOT FOUND OR releasable IS NOT NULL THEN
         RETURN;
     END IF;
+    -- Otherwise each state has its own search, which reads a single entry of an index.
     SELECT f.* INTO id, place, releasable
     FROM (
         (SELECT r.id, r.position, NULL FROM @extschema@._inbox_retries r
@@ -43,7 +43,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
     OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND NOT @extschema@._inbox_snapshot_is_fixed() THEN
+    IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
             SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE

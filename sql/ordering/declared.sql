@@ -27,7 +27,7 @@ DECLARE
 BEGIN
     IF sequence IS NULL THEN
         RETURN NULL;
-    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
         -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
         PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
     END IF;

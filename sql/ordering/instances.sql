@@ -118,8 +118,8 @@ END $$;
 
 -- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
 -- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
--- deadlock. But creating an instance locks it, so that comes before both, as it does with inbox_sequence(). Only an
--- arrival stream at READ COMMITTED goes on without one.
+-- deadlock. A missing instance is created before either lock, because its creation locks it, and inbox_sequence() does
+-- that first, too. An arrival stream at READ COMMITTED needs no instance for the new context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS void
@@ -134,7 +134,7 @@ BEGIN
     IF FOUND THEN
         SELECT i.id INTO new FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context;
-        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_snapshot_is_fixed()) THEN
+        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_keeps_snapshot()) THEN
             PERFORM @extschema@._inbox_create_instances(declared, ARRAY[context], NULL, '{1}');
         END IF;
         PERFORM @extschema@._inbox_lock_instance(least(old, new));

@@ -25,7 +25,7 @@ BEGIN
             message.message_type, message.idempotence_id, false)).sequence_instance_id;
     END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
+        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
             PERFORM @extschema@._inbox_resolve_failure(
                 message.message_type, message.idempotence_id, coalesce(old, instance.id));
         END IF;

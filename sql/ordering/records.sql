@@ -123,7 +123,7 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     failures integer;
 BEGIN
-    IF NOT @extschema@._inbox_snapshot_is_fixed() AND NOT @extschema@._inbox_is_stored(type, key) THEN
+    IF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stored(type, key) THEN
         RETURN;
     END IF;
     DELETE FROM @extschema@.sequenced_message m
@@ -131,7 +131,7 @@ BEGIN
     RETURNING m.attempts INTO failures;
     IF FOUND THEN
         PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
-    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_probe_record(type, key, instance);
     END IF;
 END $$;

@@ -165,7 +165,7 @@ BEGIN
         WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
         ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
     END;
-    IF @extschema@._inbox_snapshot_is_fixed() THEN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         RETURN;
     END IF;
 

@@ -47,7 +47,7 @@ BEGIN
     END IF;
     IF NOT is_new THEN
         PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
-    ELSIF @extschema@._inbox_snapshot_is_fixed() THEN
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
         PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
     END IF;
     RETURN is_new;

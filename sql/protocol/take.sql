@@ -80,7 +80,7 @@ BEGIN
         IF claim.is_claimed AND action = 'put' THEN
             message.state := 'READY';
             PERFORM @extschema@._inbox_store_message(message, payload);
-        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_snapshot_is_fixed()) THEN
+        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
             PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
         END IF;
     END IF;
