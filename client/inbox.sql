@@ -1,4 +1,4 @@
--- sequential_inbox 0.6.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
+-- sequential_inbox 0.7.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
 -- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
 -- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
@@ -25,10 +25,10 @@ BEGIN
         EXECUTE 'CREATE SCHEMA ' || home;
     ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
         EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
-        IF string_to_array(installed, '.')::integer[] > string_to_array('0.6.0', '.')::integer[] THEN
+        IF string_to_array(installed, '.')::integer[] > string_to_array('0.7.0', '.')::integer[] THEN
             RAISE object_not_in_prerequisite_state USING
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
-                DETAIL = 'This file has version 0.6.0.',
+                DETAIL = 'This file has version 0.7.0.',
                 HINT = 'Run the file of that version.';
         END IF;
     END IF;
@@ -713,13 +713,13 @@ DO $$
 BEGIN
     IF to_regprocedure('@extschema@.inbox_version()') IS NULL THEN
         RETURN;
-    ELSIF @extschema@.inbox_version() <> '0.6.0' THEN
+    ELSIF @extschema@.inbox_version() <> '0.7.0' THEN
         PERFORM @extschema@._inbox_drop_internals(keep => '{}');
     END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
-LANGUAGE sql RETURN '0.6.0';
+LANGUAGE sql RETURN '0.7.0';
 COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
 -- A session can only switch its notifications off. All other settings are in the table inbox_setting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
@@ -9312,7 +9312,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
-    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.6.0'),
+    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.7.0'),
         1::double precision;
 END $$;
 -- Metrics for exporters, one row for each sample. Each source of samples has a function. That of the library is in
