@@ -7,17 +7,26 @@ DO $install$
 DECLARE
     home         text := quote_ident(
         coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
+    keeps_newer  boolean := coalesce(nullif(current_setting('inbox_install.keep_newer', true), ''), 'off');
+    this_version integer[] := string_to_array('0.7.0', '.');
     others       text;
     installed    text;
     search_path  text := current_setting('search_path');
     min_messages text := current_setting('client_min_messages');
     statement    text;
 BEGIN
-    IF home IS NULL OR translate(home, '''$' || chr(92), '') <> home THEN
+    -- The instances of a service may all install at their start.
+    PERFORM pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtext('sequential_inbox'));
+    IF home IS NULL OR translate(home, '''$%' || chr(92), '') <> home THEN
         RAISE invalid_schema_name USING
-            MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign or backslash',
+            MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign, percent sign or backslash',
             HINT = 'Choose one with SET inbox_install.schema = ''inbox''.';
     ELSIF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox') THEN
+        SELECT substring(e.extversion FROM '^[0-9.]+') INTO installed
+        FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(home);
+        IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
+            RETURN;
+        END IF;
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
             HINT = 'Use the extension. It contains everything that this file installs.';
@@ -25,7 +34,10 @@ BEGIN
         EXECUTE 'CREATE SCHEMA ' || home;
     ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
         EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
-        IF string_to_array(installed, '.')::integer[] > string_to_array('0.7.0', '.')::integer[] THEN
+        IF string_to_array(installed, '.')::integer[] > this_version THEN
+            IF keeps_newer THEN
+                RETURN;
+            END IF;
             RAISE object_not_in_prerequisite_state USING
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
                 DETAIL = 'This file has version 0.7.0.',
