@@ -9,14 +9,14 @@ endif
 ifneq ($(PG),)
 export PG
 endif
-export STREAM SEQUENCE ORDER SEED MINUTES DURATION CONSUMERS ARGS MAJORS TO ADVISORIES CITUS_PG_CONFIG
+export STREAM SEQUENCE ORDER SEED MINUTES DURATION CONSUMERS ARGS MAJORS TO ADVISORIES CITUS_PG_CONFIG DRIVER TRAITS
 
 # Gives a command the Postgres that `make setup` has found.
 SHELL := bash
 with_postgres := . scripts/lib/common.sh && load_setup &&
 
 .DEFAULT_GOAL := help
-.PHONY: help setup install uninstall all demo console check test test-all fuzz chaos bench examples inbox.sql docs clean
+.PHONY: help setup install uninstall all demo console check test test-all fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
 .PHONY: package check-package dist check-dist check-publish sbom deny
 .PHONY: installcheck fmt clippy doc soak
@@ -65,6 +65,9 @@ bench: install ## compare the speed with hand-written SQL (ARGS="--only claims")
 
 examples: install ## run every example through the conformance suite
 	@scripts/examples.sh
+
+conformance: install ## run your own client through it (DRIVER=command TRAITS="…")
+	@$(with_postgres) cargo test "$${other_crates[@]}" --test conformance -- rust_or_yours
 
 inbox.sql: ## make client/inbox.sql from sql/
 	@script=$$(scripts/assemble.sh sql/standalone/installer.sql) && printf '%s\n' "$$script" >client/inbox.sql

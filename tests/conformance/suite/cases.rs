@@ -1,88 +1,19 @@
-//! The cases. Each message must have exactly one effect, in order, or be a visible dead letter.
+//! The cases that every example must pass. Each message must have exactly one effect, in order, or be a visible dead letter.
 
 use std::{mem, slice, thread};
 
 use inbox_test_support::wait_for;
 
 use crate::{
-    complete,
-    driver::Example,
+    driver::{Example, Trait},
     message::{CONSUMERS, Message, steps},
     run::{MAX_ATTEMPTS, Run},
 };
 
 /// So many conflicts in a row use no attempt.
-const FREE_CONFLICTS: i32 = 5;
+pub const FREE_CONFLICTS: i32 = 5;
 
-/// Runs cases for each of these consumers. They share a process, whose start costs more than a case.
-macro_rules! check {
-    ($run:ident, $consumers:expr, $($case:path),*) => {$(
-        for consumer in $consumers {
-            println!("{}, {consumer}", stringify!($case));
-            $case($run, consumer);
-            assert_eq!($run.interruptions, 0, "the example has failed or died");
-            assert_eq!($run.value::<i64>("SELECT count(*) FROM inbox.inbox_messages"), 0, "messages are left");
-        }
-    )*};
-}
-
-pub fn all(run: &mut Run) {
-    check!(
-        run,
-        CONSUMERS,
-        duplicates,
-        handler_fails_once,
-        handler_always_fails
-    );
-    check!(
-        run,
-        CONSUMERS,
-        serialization_failure,
-        autocommit,
-        invalid_messages
-    );
-    check!(run, ["position", "conditions"], reversed_order);
-    check!(
-        run,
-        ["plain", "arrival"],
-        payloads,
-        nul_characters,
-        another_service
-    );
-    check!(run, ["plain", "arrival"], killed_connection, unknown_commit);
-    check!(
-        run,
-        ["arrival"],
-        killed_process,
-        stored_message_kills_its_process
-    );
-    // The Rust client logs through its user's subscriber.
-    if run.example != Example::Rust {
-        check!(run, ["arrival"], failures_are_logged);
-    }
-    if run.example.is_complete() || run.example == Example::Rust {
-        check!(
-            run,
-            ["plain", "arrival"],
-            complete::permanent_error,
-            complete::postponement
-        );
-    }
-    if run.example.is_complete() {
-        check!(
-            run,
-            ["plain", "arrival"],
-            complete::headers_and_key,
-            complete::text_payloads,
-            complete::put,
-            complete::cancelled_take
-        );
-    }
-    // It comes last, because a pool can keep a dead connection for a later case.
-    check!(run, ["arrival"], killed_idle_connections);
-}
-
-fn duplicates(run: &mut Run, consumer: &str) {
+pub fn duplicates(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "duplicates");
     run.deliver(&[0, 0, 1, 0, 2, 1].map(|step| messages[step].clone()));
     run.expect(consumer, &messages);
@@ -90,7 +21,7 @@ fn duplicates(run: &mut Run, consumer: &str) {
     run.expect(consumer, &[]);
 }
 
-fn reversed_order(run: &mut Run, consumer: &str) {
+pub fn reversed_order(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "reversed");
     run.deliver(&[2, 1, 2].map(|step| messages[step].clone()));
     run.expect(consumer, &[]);
@@ -100,7 +31,7 @@ fn reversed_order(run: &mut Run, consumer: &str) {
 }
 
 /// Nothing is delivered twice here, because that would hide a lost message.
-fn recover(run: &mut Run, consumer: &str, fault: &str, expected_calls: i32) {
+pub fn recover(run: &mut Run, consumer: &str, fault: &str, expected_calls: i32) {
     println!("  {fault}");
     let messages = steps(consumer, fault);
     run.plan(&messages[0], fault, 1);
@@ -109,13 +40,15 @@ fn recover(run: &mut Run, consumer: &str, fault: &str, expected_calls: i32) {
     assert_eq!(run.calls(), expected_calls);
 }
 
-fn handler_fails_once(run: &mut Run, consumer: &str) {
-    for fault in ["raise", "sql_error", "deferred", "commit", "rollback"] {
+pub fn handler_fails_once(run: &mut Run, consumer: &str) {
+    for fault in ["raise", "sql_error", "deferred"] {
         recover(run, consumer, fault, 2);
     }
-    // The other stacks have no such idiom.
-    if !matches!(run.example, Example::Java | Example::Sql | Example::Rust) {
-        recover(run, consumer, "abort", 2);
+}
+
+pub fn handler_spoils_the_transaction(run: &mut Run, consumer: &str) {
+    for fault in ["commit", "rollback"] {
+        recover(run, consumer, fault, 2);
     }
     // PL/pgSQL can only catch an error with a savepoint, which keeps the transaction alive.
     let calls = if run.example == Example::Sql { 1 } else { 2 };
@@ -123,7 +56,7 @@ fn handler_fails_once(run: &mut Run, consumer: &str) {
 }
 
 /// The error quotes the payload. The second failure shows that the first one's lines have arrived.
-fn failures_are_logged(run: &mut Run, consumer: &str) {
+pub fn failures_are_logged(run: &mut Run, consumer: &str) {
     for context in ["logged", "logged-too"] {
         let [mut message, ..] = steps(consumer, context);
         message.payload = Some("top-secret".into());
@@ -135,7 +68,7 @@ fn failures_are_logged(run: &mut Run, consumer: &str) {
     }
 }
 
-fn handler_always_fails(run: &mut Run, consumer: &str) {
+pub fn handler_always_fails(run: &mut Run, consumer: &str) {
     let (messages, healthy) = (steps(consumer, "poison"), steps(consumer, "healthy"));
     let (held_back, free) = messages.split_at(if consumer == "plain" { 1 } else { 3 });
     run.plan(&messages[0], "raise", MAX_ATTEMPTS);
@@ -150,7 +83,7 @@ fn handler_always_fails(run: &mut Run, consumer: &str) {
 }
 
 /// It uses up the last attempt unless the example passes its SQLSTATE.
-fn serialization_failure(run: &mut Run, consumer: &str) {
+pub fn serialization_failure(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "serialization");
     run.store_with_one_attempt_left(&messages[0]);
     run.plan(&messages[0], "serialization", FREE_CONFLICTS);
@@ -159,7 +92,7 @@ fn serialization_failure(run: &mut Run, consumer: &str) {
     assert_eq!(run.calls(), FREE_CONFLICTS + 1);
 }
 
-fn autocommit(run: &mut Run, consumer: &str) {
+pub fn autocommit(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "autocommit");
     let answer = run.driver.ask("autocommit", &messages[0]).unwrap();
     assert!(
@@ -170,7 +103,7 @@ fn autocommit(run: &mut Run, consumer: &str) {
     run.expect(consumer, &messages);
 }
 
-fn invalid_messages(run: &mut Run, consumer: &str) {
+pub fn invalid_messages(run: &mut Run, consumer: &str) {
     type Damage = fn(&mut Message);
     let damages: [(&[&str], &str, Damage); 7] = [
         (&CONSUMERS, "id must not be", |it| it.id = None),
@@ -199,49 +132,8 @@ fn invalid_messages(run: &mut Run, consumer: &str) {
     }
 }
 
-/// Each payload passes through the inbox's table: after a failure, and behind one.
-fn payloads(run: &mut Run, consumer: &str) {
-    let text = r#"{"path": "C:\\new\x41\101", "name": "Zoë 'Пётр' 🙂 %s $1 :id ?"}"#;
-    let mut payloads = vec![
-        Some((0..=255).collect()),
-        Some(text.into()),
-        Some(br"\x41".into()),
-        Some(vec![]),
-    ];
-    // NATS has no tombstones.
-    if run.example != Example::Nats {
-        payloads.push(None);
-    }
-    for (number, payload) in payloads.iter().enumerate() {
-        let mut messages = steps(consumer, &format!("payload-{number}"));
-        messages
-            .iter_mut()
-            .for_each(|it| it.payload.clone_from(payload));
-        run.plan(&messages[1], "raise", 1);
-        run.deliver(&messages);
-        run.expect(consumer, &messages);
-    }
-}
-
-fn nul_characters(run: &mut Run, consumer: &str) {
-    // SQL cannot express such a message.
-    if run.example == Example::Sql {
-        return;
-    }
-    let [sent, replaced] = ["n\0l", "n\u{fffd}l"].map(|name| {
-        steps(consumer, name).map(|it| Message {
-            kind: Some(name.into()),
-            payload: Some(vec![0]),
-            ..it
-        })
-    });
-    run.plan(&replaced[1], "raise", 1);
-    run.deliver(&sent);
-    run.expect(consumer, &replaced);
-}
-
 /// The other service has the same ids, contexts and types.
-fn another_service(run: &mut Run, consumer: &str) {
+pub fn another_service(run: &mut Run, consumer: &str) {
     let other = format!("other.{consumer}");
     let (ours, theirs) = (steps(consumer, "shared"), steps(&other, "shared"));
     theirs.iter().for_each(|it| run.put(it));
@@ -254,31 +146,27 @@ fn another_service(run: &mut Run, consumer: &str) {
     run.expect(&other, &theirs);
 }
 
-/// psql and the Rust client have one connection, and need a redelivery. The others record the
-/// failure on a new one.
-fn expect_lost_connection(run: &mut Run) {
-    let is_interrupted = matches!(run.example, Example::Sql | Example::Rust);
+/// A client with one connection needs a redelivery. The others record the failure on a new one.
+pub fn expect_lost_connection(run: &mut Run) {
+    let is_interrupted = run.example.has(Trait::OneConnection);
     assert_eq!(mem::take(&mut run.interruptions), u32::from(is_interrupted));
 }
 
-fn killed_connection(run: &mut Run, consumer: &str) {
+pub fn killed_connection(run: &mut Run, consumer: &str) {
     recover(run, consumer, "idle", 2);
     recover(run, consumer, "disconnect", 2);
     expect_lost_connection(run);
 }
 
-/// As after a restart of the server. The example may need a redelivery for each dead connection.
-fn killed_idle_connections(run: &mut Run, consumer: &str) {
-    run.database.execute(
-        "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
-         WHERE datname = current_database() AND usename = 'service'",
-    );
+/// The example may need a redelivery for each dead connection.
+pub fn killed_idle_connections(run: &mut Run, consumer: &str) {
+    run.kill_connections();
     recover(run, consumer, "none", 1);
     run.interruptions = 0;
 }
 
 /// The transaction commits, but the example only sees its connection break.
-fn unknown_commit(run: &mut Run, consumer: &str) {
+pub fn unknown_commit(run: &mut Run, consumer: &str) {
     let mut observer = run.database.observer();
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
                      WHERE datname = current_database() AND wait_event = 'SyncRep'";
@@ -290,13 +178,13 @@ fn unknown_commit(run: &mut Run, consumer: &str) {
     expect_lost_connection(run);
 }
 
-fn killed_process(run: &mut Run, consumer: &str) {
+pub fn killed_process(run: &mut Run, consumer: &str) {
     recover(run, consumer, "crash", 2);
     assert_eq!(mem::take(&mut run.interruptions), 1);
 }
 
 /// One poll leases both contexts. A crash that counted against the bystander would dead-letter it.
-fn stored_message_kills_its_process(run: &mut Run, consumer: &str) {
+pub fn stored_message_kills_its_process(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "killer");
     let [bystander, ..] = steps(consumer, "bystander");
     run.store_with_one_attempt_left(&messages[0]);

@@ -1,33 +1,65 @@
-//! The cases for `process` and `put` that only complete workers must pass.
+//! The cases for `process` and `put` that only complete clients must pass.
 
 use std::{slice, thread};
 
 use inbox_test_support::wait_for;
 
 use crate::{
+    cases::{FREE_CONFLICTS, recover},
+    driver::Trait,
     message::{Message, steps},
     run::Run,
 };
 
-pub fn permanent_error(run: &mut Run, consumer: &str) {
-    let [message, ..] = steps(consumer, "permanent");
-    run.plan(&message, "permanent", i32::MAX);
-    run.deliver(slice::from_ref(&message));
-    run.expect(consumer, &[]);
-    assert_eq!(run.calls(), 1);
-    run.resolve_dead_letter(&message, "the handler refused", "inbox_skip");
+pub fn outcomes(run: &mut Run, consumer: &str) {
+    for (fault, outcome) in [
+        ("none", "processed"),
+        ("raise", "retry"),
+        ("postpone", "postponed"),
+    ] {
+        let [message, ..] = steps(consumer, &format!("outcome-{fault}"));
+        run.plan(&message, fault, 1);
+        assert_eq!(run.outcome("deliver", &message), outcome);
+        assert_eq!(run.outcome("deliver", &message), "not_taken");
+        run.expect(consumer, &[message]);
+    }
+    let [mut invalid, ..] = steps(consumer, "outcome-invalid");
+    invalid.id = Some(String::new());
+    assert_eq!(run.outcome("deliver", &invalid), "dead_letter");
+    run.resolve_dead_letter(&invalid, "id must not be", "inbox_skip");
 }
 
-/// It is postponed as it arrives, and again when it is polled.
-pub fn postponement(run: &mut Run, consumer: &str) {
-    let [message, ..] = steps(consumer, "postponed");
-    run.plan(&message, "postpone", 2);
+fn expect_permanent(run: &mut Run, consumer: &str, fault: &str, reason: &str) {
+    let [message, ..] = steps(consumer, fault);
+    run.plan(&message, fault, i32::MAX);
+    assert_eq!(run.outcome("deliver", &message), "dead_letter");
+    run.expect(consumer, &[]);
+    assert_eq!(run.calls(), 1);
+    run.resolve_dead_letter(&message, reason, "inbox_skip");
+}
+
+pub fn permanent_error(run: &mut Run, consumer: &str) {
+    for fault in ["permanent", "wrapped_permanent"] {
+        expect_permanent(run, consumer, fault, "the handler refused");
+    }
+}
+
+pub fn only_bad_content_is_permanent(run: &mut Run, consumer: &str) {
+    expect_permanent(run, consumer, "parse_content", "parse");
+    recover(run, consumer, "parse_network", 2);
+}
+
+/// The message is postponed as it arrives, and again when it is polled. `delay` is a condition on the time left.
+pub fn expect_postponed(run: &mut Run, consumer: &str, fault: &str, delay: &str) {
+    let [message, ..] = steps(consumer, fault);
+    run.plan(&message, fault, 2);
     for command in ["deliver", "drain"] {
         run.insist(command, &message);
-        assert!(run.value::<bool>(
-            "SELECT attempts = 0 AND next_attempt_at - now() BETWEEN '50 min' AND '1 hour' FROM inbox.sequenced_message
+        let is_postponed = format!(
+            "SELECT attempts = 0 AND next_attempt_at - now() {delay} FROM inbox.sequenced_message
              WHERE state <> 'SKIPPED'"
-        ));
+        );
+        assert!(run.value::<bool>(&is_postponed), "{fault}, {command}");
         run.expect_effects(&[]);
         run.skip_backoff();
     }
@@ -35,43 +67,57 @@ pub fn postponement(run: &mut Run, consumer: &str) {
     assert_eq!(run.calls(), 3);
 }
 
-/// They reach the handler at once, after a failure or a postponement, and from behind one.
-pub fn headers_and_key(run: &mut Run, consumer: &str) {
-    for fault in ["raise", "postpone"] {
-        let [sent, replaced] = ["\\u0000", "\u{fffd}"].map(|nul| {
-            steps(consumer, &format!("headers-{fault}")).map(|it| Message {
-                headers: Some(format!(
-                    r#"{{"n{nul}l": "{nul}", "traceparent": "Zoë's \"span\""}}"#
-                )),
-                key: Some(vec![0, 255, b'\\']),
-                ..it
-            })
-        });
-        run.plan(&sent[1], fault, 1);
-        run.deliver(&sent);
-        run.expect(consumer, &replaced);
+pub const AN_HOUR: &str = "BETWEEN '50 min' AND '1 hour'";
+
+pub fn postponement(run: &mut Run, consumer: &str) {
+    for fault in ["postpone", "wrapped_postpone"] {
+        expect_postponed(run, consumer, fault, AN_HOUR);
     }
 }
 
-/// A string that is parsed as bytea loses its backslashes.
-pub fn text_payloads(run: &mut Run, consumer: &str) {
-    let texts = [
-        r#"{"path": "C:\\new\101", "name": "Zoë 🙂"}"#,
-        r"\x41",
-        "",
-        "n\0l",
-    ];
-    for (number, text) in texts.into_iter().enumerate() {
-        let messages = steps(consumer, &format!("text-{number}")).map(|it| Message {
-            payload: Some(text.into()),
-            ..it
-        });
-        run.plan(&messages[1], "raise", 1);
-        messages
-            .iter()
-            .for_each(|it| run.insist("deliver_text", it));
-        run.expect(consumer, &messages);
+/// It uses up the last attempt unless the client finds its SQLSTATE.
+pub fn wrapped_deadlock(run: &mut Run, consumer: &str) {
+    let [message, ..] = steps(consumer, "wrapped_deadlock");
+    run.store_with_one_attempt_left(&message);
+    run.plan(&message, "wrapped_deadlock", FREE_CONFLICTS);
+    run.expect(consumer, &[message]);
+    assert_eq!(run.calls(), FREE_CONFLICTS + 1);
+}
+
+pub fn error_has_its_causes(run: &mut Run, consumer: &str) {
+    let [message, ..] = steps(consumer, "caused");
+    run.plan(&message, "caused", 1);
+    run.deliver(slice::from_ref(&message));
+    let error: String = run.value("SELECT last_error FROM inbox.inbox_messages");
+    assert!(error.contains("the root cause"), "{error}");
+    if run.example.has(Trait::StackTraces) {
+        let has_stack = error.contains("charge_card") || error.contains("chargeCard");
+        assert!(has_stack, "{error}");
     }
+    run.expect(consumer, &[message]);
+}
+
+pub fn handler_sees_its_attempts(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "attempts");
+    run.plan(&messages[1], "raise", 2);
+    run.deliver(&messages);
+    run.settle(consumer);
+    let attempts: Vec<i32> = run.value("SELECT array_agg(attempts ORDER BY id) FROM effect");
+    assert_eq!(attempts, [0, 2, 0]);
+    run.expect_effects(&messages);
+}
+
+pub fn passes_a_polled_message_on(run: &mut Run, consumer: &str) {
+    let [message, ..] = steps(consumer, "passed-on");
+    let copy = Message {
+        consumer: format!("other.{consumer}"),
+        ..message.clone()
+    };
+    run.plan(&message, "pass_on", 1);
+    run.put(&message);
+    run.expect(consumer, &[message]);
+    assert_eq!(run.calls(), 1);
+    run.expect(&copy.consumer, slice::from_ref(&copy));
 }
 
 pub fn put(run: &mut Run, consumer: &str) {

@@ -10,15 +10,61 @@ use crate::{message::Message, process::Process, server::cluster};
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Example {
     Psycopg,
+    Asyncio,
     Django,
     Sqlalchemy,
+    SqlalchemySync,
     Nats,
     Webhook,
     Typescript,
     Java,
     Spring,
     Sql,
-    Rust,
+    /// The Rust client, unless `DRIVER` has the command of another one.
+    RustOrYours,
+}
+
+/// Decides which cases apply. ../README.md describes all but the first two.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Trait {
+    /// It is a whole client, whose driver knows all commands and faults.
+    Complete,
+    /// Its strings can have them.
+    NulCharacters,
+    OneConnection,
+    StackTraces,
+    Cancellation,
+    SilentRollback,
+    EscapingConnection,
+    Surrogates,
+    DynamicTypes,
+    Signals,
+    Fork,
+    CommitCallbacks,
+    Parser,
+}
+
+impl Trait {
+    fn named(name: &str) -> Self {
+        match name {
+            "one_connection" => Self::OneConnection,
+            "stack_traces" => Self::StackTraces,
+            "cancellation" => Self::Cancellation,
+            "silent_rollback" => Self::SilentRollback,
+            "escaping_connection" => Self::EscapingConnection,
+            "surrogates" => Self::Surrogates,
+            "dynamic_types" => Self::DynamicTypes,
+            "signals" => Self::Signals,
+            "fork" => Self::Fork,
+            "commit_callbacks" => Self::CommitCallbacks,
+            "parser" => Self::Parser,
+            _ => panic!("there is no trait {name}"),
+        }
+    }
+}
+
+fn your_driver() -> Option<String> {
+    env::var("DRIVER").ok().filter(|it| !it.is_empty())
 }
 
 pub fn built(path: &str) -> String {
@@ -31,6 +77,7 @@ pub fn service(database: &Database, program: &str, arguments: &[&str]) -> Comman
     let mut command = cluster().command(program);
     command
         .args(arguments)
+        .env("INBOX_SCHEMA", "inbox")
         .env("PGUSER", "service")
         .env("PGDATABASE", database.name());
     command
@@ -43,14 +90,50 @@ pub fn python(database: &Database, module: &str) -> Command {
 }
 
 impl Example {
-    /// Returns whether it is a complete worker, whose driver knows all commands and faults.
-    pub fn is_complete(self) -> bool {
-        matches!(self, Self::Psycopg | Self::Typescript | Self::Spring)
+    pub fn has(self, wanted: Trait) -> bool {
+        const PACKAGE: &str = "stack_traces silent_rollback surrogates";
+        const PYTHON: &str = "dynamic_types signals fork";
+        let yours = env::var("TRAITS").unwrap_or_default();
+        let lists: &[&str] = match self {
+            Self::Psycopg => &[PACKAGE, PYTHON, "escaping_connection"],
+            Self::Asyncio => &[PACKAGE, PYTHON, "escaping_connection cancellation"],
+            Self::Django => &[PACKAGE, PYTHON],
+            Self::Sqlalchemy => &[
+                PACKAGE,
+                PYTHON,
+                "escaping_connection commit_callbacks cancellation",
+            ],
+            Self::SqlalchemySync => &[PACKAGE, PYTHON, "escaping_connection commit_callbacks"],
+            Self::Typescript => &[
+                PACKAGE,
+                "dynamic_types signals escaping_connection cancellation",
+            ],
+            Self::Spring => &[
+                PACKAGE,
+                "escaping_connection commit_callbacks cancellation parser",
+            ],
+            Self::RustOrYours if your_driver().is_some() => &[&yours],
+            Self::RustOrYours => &["one_connection cancellation"],
+            Self::Nats | Self::Webhook => &["silent_rollback"],
+            Self::Sql => &["one_connection"],
+            Self::Java => &[],
+        };
+        match wanted {
+            Trait::Complete => !matches!(self, Self::Nats | Self::Webhook | Self::Java | Self::Sql),
+            Trait::NulCharacters => self != Self::Sql,
+            _ => lists
+                .join(" ")
+                .split_whitespace()
+                .map(Trait::named)
+                .any(|it| it == wanted),
+        }
     }
 
     pub fn command(self, database: &Database) -> Command {
         match self {
             Self::Psycopg => python(database, "psycopg_driver"),
+            Self::Asyncio => python(database, "asyncio_driver"),
+            Self::SqlalchemySync => python(database, "sqlalchemy_sync_driver"),
             Self::Django => python(database, "django_driver"),
             Self::Sqlalchemy => python(database, "sqlalchemy_driver"),
             Self::Nats => python(database, "nats_driver"),
@@ -66,7 +149,10 @@ impl Example {
                 ]);
                 command
             }
-            Self::Rust => service(database, env!("CARGO_BIN_EXE_conformance-driver"), &[]),
+            Self::RustOrYours => match your_driver() {
+                Some(command) => service(database, "sh", &["-c", &format!("exec {command}")]),
+                None => service(database, env!("CARGO_BIN_EXE_conformance-driver"), &[]),
+            },
             Self::Sql => service(database, "psql", &["--no-psqlrc", "--quiet"]),
         }
     }

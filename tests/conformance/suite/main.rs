@@ -6,97 +6,79 @@
 mod cases;
 mod complete;
 mod driver;
+mod handlers;
+mod lifecycle;
 mod message;
 mod nats;
 mod pooler;
 mod process;
+mod rules;
 mod run;
 mod server;
 mod services;
 mod spring_transactions;
+mod values;
 mod work;
 
 use driver::{Driver, Example};
 use inbox_test_support::Database;
 use message::Message;
+use rules::{processes, workers};
 use run::Run;
 use server::{Edition, INBOX_SQL, cluster};
 
+fn calls(example: Example, edition: Edition) {
+    rules::check_calls(&mut Run::new(example, edition, cluster().port()));
+}
+
+/// Makes a test of each check for each edition, such as `django::calls::with_inbox_sql`.
 macro_rules! conformance {
-    ($($name:ident: $example:ident,)*) => {$(
-        mod $name {
-            use super::*;
+    ($($name:ident: $example:ident => $($check:ident),+;)*) => {$(
+        mod $name {$(
+            mod $check {
+                use crate::{Edition, Example};
 
-            #[test]
-            fn conforms_with_the_extension() {
-                cases::all(&mut Run::new(Example::$example, Edition::Extension, cluster().port()));
-            }
+                #[test]
+                fn with_the_extension() {
+                    crate::$check(Example::$example, Edition::Extension);
+                }
 
-            #[test]
-            fn conforms_with_inbox_sql() {
-                cases::all(&mut Run::new(Example::$example, Edition::InboxSql, cluster().port()));
+                #[test]
+                fn with_inbox_sql() {
+                    crate::$check(Example::$example, Edition::InboxSql);
+                }
             }
-        }
+        )+}
     )*};
 }
 
 conformance! {
-    psycopg: Psycopg,
-    django: Django,
-    sqlalchemy: Sqlalchemy,
-    jetstream: Nats,
-    webhook: Webhook,
-    typescript: Typescript,
-    java: Java,
-    spring: Spring,
-    plpgsql: Sql,
-    rust: Rust,
-}
-
-macro_rules! complete_workers {
-    ($($name:ident: $example:ident,)*) => {
-        mod works {$(
-            mod $name {
-                use crate::*;
-
-                #[test]
-                fn with_the_extension() {
-                    work::all(Example::$example, Edition::Extension.database());
-                }
-
-                #[test]
-                fn with_inbox_sql_in_latin1() {
-                    work::all(Example::$example, Edition::InboxSql.latin1_database(stringify!($name)));
-                }
-            }
-        )*}
-    };
-}
-
-complete_workers! {
-    psycopg: Psycopg,
-    typescript: Typescript,
-    spring: Spring,
+    psycopg: Psycopg => calls, workers, processes;
+    asyncio: Asyncio => calls, workers, processes;
+    django: Django => calls, workers, processes;
+    sqlalchemy: Sqlalchemy => calls, workers, processes;
+    sqlalchemy_sync: SqlalchemySync => calls, workers, processes;
+    typescript: Typescript => calls, workers, processes;
+    spring: Spring => calls, workers, processes;
+    rust_or_yours: RustOrYours => calls, workers, processes;
+    jetstream: Nats => calls;
+    webhook: Webhook => calls;
+    java: Java => calls;
+    plpgsql: Sql => calls;
 }
 
 /// Some drivers split a string at semicolons, or look for placeholders in it.
 #[test]
-fn drivers_install_and_upgrade_inbox_sql_as_one_string() {
+fn jdbc_installs_and_upgrades_inbox_sql_as_one_string() {
     let file = Message {
         payload: Some(INBOX_SQL.into()),
         ..Message::default()
     };
-    for example in [Example::Psycopg, Example::Typescript, Example::Java] {
-        let database = Database::bare_on(cluster());
-        database.execute("CREATE SCHEMA AUTHORIZATION service");
-        let mut driver = Driver::start(example, example.command(&database));
-        for _ in 0..2 {
-            assert_eq!(
-                driver.ask("migrate", &file).as_deref(),
-                Some("ok"),
-                "{example:?}"
-            );
-        }
-        assert!(database.value::<bool>("SELECT service.inbox_claim('billing', 'evt-1')"));
+    let database = Database::bare_on(cluster());
+    database.execute("CREATE SCHEMA AUTHORIZATION service");
+    let mut driver = Driver::start(Example::Java, Example::Java.command(&database));
+    for _ in 0..2 {
+        assert_eq!(driver.ask("migrate", &file).as_deref(), Some("ok"));
     }
+    assert!(database.value::<bool>("SELECT service.inbox_claim('billing', 'evt-1')"));
 }

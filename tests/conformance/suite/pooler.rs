@@ -4,8 +4,8 @@ use postgres::{Client, NoTls, SimpleQueryMessage, error::SqlState};
 use throwaway_cluster::PgBouncer;
 
 use crate::{
-    cases,
     driver::Example,
+    rules,
     run::Run,
     server::{EDITIONS, cluster},
 };
@@ -14,7 +14,7 @@ use crate::{
 fn psycopg_conforms_through_pgbouncer() {
     let pgbouncer = PgBouncer::in_front_of(cluster()).unwrap();
     for edition in EDITIONS {
-        cases::all(&mut Run::new(Example::Psycopg, edition, pgbouncer.port()));
+        rules::check_calls(&mut Run::new(Example::Psycopg, edition, pgbouncer.port()));
     }
 }
 

@@ -56,14 +56,18 @@ impl Process {
 
     /// Waits until its standard error contains the text, and returns all of it.
     pub fn log_with(&self, text: &str) -> String {
+        self.log_with_times(text, 1)
+    }
+
+    pub fn log_with_times(&self, text: &str, times: usize) -> String {
         wait_for(&format!("{text:?} in the log"), || {
             let log = self.log.lock().unwrap();
-            log.contains(text).then(|| log.clone())
+            (log.matches(text).count() >= times).then(|| log.clone())
         })
     }
 
-    pub fn sigterm(&self) {
-        let kill = format!("kill -TERM {}", self.child.id());
+    pub fn signal(&self, name: &str) {
+        let kill = format!("kill -{name} {}", self.child.id());
         assert!(
             Command::new("sh")
                 .args(["-c", &kill])

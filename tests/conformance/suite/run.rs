@@ -30,8 +30,13 @@ impl Run {
     }
 
     pub fn on(database: Database, example: Example, port: u16) -> Self {
+        Self::with(database, example, ("PGPORT", &port.to_string()))
+    }
+
+    /// Starts the example with this environment variable.
+    pub fn with(database: Database, example: Example, (name, value): (&str, &str)) -> Self {
         let mut command = example.command(&database);
-        command.env("PGPORT", port.to_string());
+        command.env(name, value);
         let nats = (example == Example::Nats).then(Nats::start);
         if let Some(nats) = &nats {
             CONSUMERS.iter().for_each(|name| nats.create_stream(name));
@@ -59,7 +64,7 @@ impl Run {
         self.observer.batch_execute(sql).expect(sql);
     }
 
-    /// Plans a fault of setup.sql for the next calls of this message's handler.
+    /// Plans a fault of handler.sql for the next calls of this message's handler.
     pub fn plan(&mut self, message: &Message, fault: &str, times: i32) {
         self.execute("DELETE FROM fault; SELECT setval('calls', 0)");
         let sql = "INSERT INTO fault VALUES ($1, $2, $3, $4)";
@@ -119,7 +124,7 @@ impl Run {
     pub fn insist(&mut self, command: &str, message: &Message) {
         loop {
             let answer = self.driver.ask(command, message);
-            if answer.as_deref() == Some("ok") {
+            if answer.as_ref().is_some_and(|it| it.starts_with("ok")) {
                 return;
             }
             println!("  {command}: {answer:?}");
@@ -127,6 +132,21 @@ impl Run {
             assert!(self.interruptions < 10, "{message:?} blocks the consumer");
             self.execute("UPDATE inbox.sequenced_message SET leased_until = now() WHERE leased_until > now()");
         }
+    }
+
+    /// Sends a command once, and returns the outcome of `process`.
+    #[track_caller]
+    pub fn outcome(&mut self, command: &str, message: &Message) -> String {
+        let answer = self.driver.ask(command, message).expect("an answer");
+        answer.strip_prefix("ok ").expect(&answer).to_owned()
+    }
+
+    /// As at a restart of the server.
+    pub fn kill_connections(&mut self) {
+        self.execute(
+            "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
+             WHERE datname = current_database() AND usename = 'service'",
+        );
     }
 
     /// Delivers each message until it is acknowledged.

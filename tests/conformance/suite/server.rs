@@ -67,6 +67,7 @@ impl Edition {
         database.observer().batch_execute(&install).unwrap();
         database.execute(include_str!("../../../examples/setup.sql"));
         database.execute(include_str!("setup.sql"));
+        database.execute(include_str!("handler.sql"));
         database
     }
 }

@@ -77,7 +77,7 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
             &database,
             "EXISTS (SELECT FROM inbox.sequenced_message WHERE headers ->> 'Event-Key' = 'b')",
         );
-        service.sigterm();
+        service.signal("TERM");
         assert!(service.succeeds());
     }
 }
@@ -175,17 +175,15 @@ fn the_webhook_accepts_exactly_what_it_has_stored() {
     }
 }
 
-/// Returns a folder with only the program and the one file that it imports.
-fn folder_with(program: &str, copied: &str) -> TempDir {
-    let (folder, examples) = (TempDir::new().unwrap(), Path::new("../../examples"));
-    let lines = fs::read_to_string(examples.join(program))
-        .unwrap()
-        .lines()
-        .count();
+/// Returns a folder with only the program.
+fn folder_with(program: &str) -> TempDir {
+    let (folder, file) = (
+        TempDir::new().unwrap(),
+        Path::new("../../examples").join(program),
+    );
+    let lines = fs::read_to_string(&file).unwrap().lines().count();
     assert!(lines <= 15, "{program} has {lines} lines");
-    for file in [program, copied].map(|it| examples.join(it)) {
-        fs::copy(&file, folder.path().join(file.file_name().unwrap())).unwrap();
-    }
+    fs::copy(&file, folder.path().join(file.file_name().unwrap())).unwrap();
     folder
 }
 
@@ -202,20 +200,20 @@ fn runs_until_sigterm(folder: &TempDir, interpreter: &str, program: &str) {
             "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'",
         );
         expect_ledger(&database, &["evt-1", "evt-2"]);
-        worker.sigterm();
+        worker.signal("TERM");
         assert!(worker.succeeds());
     }
 }
 
 #[test]
-fn a_psycopg_worker_needs_one_copied_file_and_15_lines() {
-    let folder = folder_with("python/worker.py", "python/psycopg_consumer.py");
+fn a_psycopg_worker_needs_15_lines() {
+    let folder = folder_with("python/worker.py");
     runs_until_sigterm(&folder, &built("python/bin/python"), "worker.py");
 }
 
 #[test]
-fn a_typescript_worker_needs_one_copied_file_and_15_lines() {
-    let folder = folder_with("typescript/worker.ts", "typescript/consumer.ts");
+fn a_typescript_worker_needs_15_lines() {
+    let folder = folder_with("typescript/worker.ts");
     for name in ["node_modules", "package.json", "tsconfig.json"] {
         symlink(
             built(&format!("typescript/{name}")),

@@ -1,63 +1,48 @@
-//! The cases for the `work` loop of a complete worker. They share one process, and the last ends it.
+//! The cases for the `work` loop of a complete client.
+
+use std::time::{Duration, Instant};
 
 use inbox_test_support::{Database, wait_for};
 
 use crate::{
-    driver::Example,
     message::{Message, hex, steps},
     run::Run,
-    server::{cluster, server_log},
+    server::server_log,
 };
 
-const CONSUMER: &str = "arrival";
+pub const CONSUMER: &str = "arrival";
 
 // What the command `work` sets, beside a backoff of an hour and a lease of five seconds.
 const CONCURRENCY: usize = 3;
 const MAX_ATTEMPTS: i32 = 5;
 
 /// The advisory lock for which the fault `hang` waits.
-const HANDLERS: i32 = 1;
+pub const HANDLERS: i32 = 1;
 /// The one for which a poll waits when it has leased a message of a context `late…`.
 const POLLS: i32 = 2;
 
-pub fn all(example: Example, database: Database) {
+pub fn prepare(database: &Database) {
     database.execute(&format!(
-        "ALTER ROLE service IN DATABASE {0} SET default_transaction_read_only = on;
-         ALTER ROLE service IN DATABASE {0} SET log_statement = 'all';
+        "ALTER ROLE service IN DATABASE {} SET log_statement = 'all';
          CREATE FUNCTION hold_poll() RETURNS trigger LANGUAGE plpgsql
              AS 'BEGIN PERFORM pg_advisory_xact_lock_shared({POLLS}); RETURN NULL; END';
          CREATE TRIGGER hold_poll AFTER UPDATE ON inbox.sequenced_message FOR EACH ROW
              WHEN (NEW.idempotence_id LIKE 'late%' AND NEW.leased_until IS NOT NULL) EXECUTE FUNCTION hold_poll()",
         database.name()
     ));
-    let run = &mut Run::on(database, example, cluster().port());
-    run.insist("work", &first("none"));
-    macro_rules! check {
-        ($($case:ident),*) => {$(
-            println!(stringify!($case));
-            $case(run);
-        )*};
-    }
-    check!(
-        leaves_a_demoted_primary,
-        a_slow_handler_holds_up_only_its_context,
-        polls_only_for_idle_workers,
-        nothing_starts_beside_an_alone_message_for_one_lease,
-        failures_follow_the_policy,
-        crashes_follow_the_policy,
-        a_stored_payload_is_not_sent_back,
-        reconnects,
-        gives_polled_messages_back_at_sigterm
-    );
 }
 
-fn first(context: &str) -> Message {
+pub fn start(run: &mut Run, command: &str) {
+    run.insist(command, &first("none"));
+}
+
+pub fn first(context: &str) -> Message {
     steps(CONSUMER, context)[0].clone()
 }
 
 /// Stores them in one transaction, so that one poll can find all. Before its commit, a consumer
 /// polls them this many times, and crashes each time.
-fn store(run: &mut Run, messages: &[Message], crashes: usize) {
+pub fn store(run: &mut Run, messages: &[Message], crashes: usize) {
     run.execute("BEGIN");
     messages.iter().for_each(|it| run.put(it));
     for _ in 0..crashes {
@@ -68,7 +53,7 @@ fn store(run: &mut Run, messages: &[Message], crashes: usize) {
     run.execute("COMMIT");
 }
 
-fn hang(run: &mut Run, messages: &[Message]) {
+pub fn hang(run: &mut Run, messages: &[Message]) {
     run.execute(&format!(
         "SELECT pg_advisory_lock({HANDLERS}); DELETE FROM fault"
     ));
@@ -80,16 +65,16 @@ fn hang(run: &mut Run, messages: &[Message]) {
     }
 }
 
-fn unlock(run: &mut Run, lock: i32) {
+pub fn unlock(run: &mut Run, lock: i32) {
     assert!(run.value::<bool>(&format!("SELECT pg_advisory_unlock({lock})")));
 }
 
-fn until(run: &mut Run, condition: &str) {
+pub fn until(run: &mut Run, condition: &str) {
     let query = format!("SELECT ({condition}) IS TRUE");
     wait_for(condition, || run.value::<bool>(&query).then_some(()));
 }
 
-fn until_waiting(run: &mut Run, lock: i32, sessions: usize) {
+pub fn until_waiting(run: &mut Run, lock: i32, sessions: usize) {
     let condition = format!(
         "SELECT count(*) = {sessions} FROM pg_locks JOIN pg_database d ON d.oid = database
          WHERE datname = current_database() AND locktype = 'advisory' AND objid = {lock} AND NOT granted"
@@ -107,7 +92,7 @@ fn hurry_until(run: &mut Run, condition: &str) {
 }
 
 #[track_caller]
-fn expect(run: &mut Run, messages: &[Message]) {
+pub fn expect(run: &mut Run, messages: &[Message]) {
     hurry_until(
         run,
         &format!("SELECT count(*) >= {} FROM effect", messages.len()),
@@ -115,33 +100,91 @@ fn expect(run: &mut Run, messages: &[Message]) {
     run.expect_effects(messages);
 }
 
+/// The session of a handler that waits outside the database.
+pub const STALLED: &str = "FROM pg_stat_activity
+    WHERE datname = current_database() AND state = 'idle in transaction' AND query LIKE '%effect(%'";
+
 /// As after a failover, the sessions that the pool has stay read-only, and new ones can write.
-fn leaves_a_demoted_primary(run: &mut Run) {
+pub fn leaves_a_demoted_primary(run: &mut Run) {
+    let role = format!("ALTER ROLE service IN DATABASE {}", run.database.name());
+    run.execute(&format!("{role} SET default_transaction_read_only = on"));
+    run.kill_connections();
     let messages = steps(CONSUMER, "demoted");
     store(run, &messages, 0);
     wait_for("a write to be refused", || {
-        let log = server_log(&run.database);
-        log.into_iter()
-            .find(|line| line.contains("in a read-only transaction"))
+        (count_in_server_log(run, "in a read-only transaction") > 0).then_some(())
     });
-    let name = run.database.name().to_owned();
-    run.execute(&format!(
-        "ALTER ROLE service IN DATABASE {name} RESET default_transaction_read_only"
-    ));
+    run.execute(&format!("{role} RESET default_transaction_read_only"));
     expect(run, &messages);
 }
 
-fn reconnects(run: &mut Run) {
-    run.execute(
-        "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
-         WHERE datname = current_database() AND usename = 'service'",
-    );
+fn count_in_server_log(run: &Run, text: &str) -> usize {
+    let log = server_log(&run.database);
+    log.iter().filter(|line| line.contains(text)).count()
+}
+
+pub fn reconnects(run: &mut Run) {
+    run.kill_connections();
     let messages = steps(CONSUMER, "reconnected");
     store(run, &messages, 0);
     expect(run, &messages);
 }
 
-fn a_slow_handler_holds_up_only_its_context(run: &mut Run) {
+/// Ending its session is what `idle_in_transaction_session_timeout` does.
+pub fn a_handler_that_outlives_its_session_is_not_started_again(run: &mut Run) {
+    let (stalled, others) = ([first("stalled")], steps(CONSUMER, "not-stalled"));
+    run.plan(&stalled[0], "stall", 1);
+    store(run, &stalled, 0);
+    until(run, &format!("SELECT pg_terminate_backend(pid) {STALLED}"));
+    hurry_until(
+        run,
+        "SELECT last_error LIKE '%still running%' FROM inbox.inbox_messages",
+    );
+    assert_eq!(run.calls(), 1);
+    let log = run.driver.process.log_with("outlived its lease");
+    let is_named = |line: &str| line.contains("outlived its lease") && line.contains("stalled/1");
+    assert!(log.lines().any(is_named), "the log does not name it");
+
+    store(run, &others, 0);
+    until(run, "SELECT count(*) = 3 FROM effect");
+    run.expect_effects(&others);
+    run.insist("release", &stalled[0]);
+    run.driver.process.log_with("the handler has ended");
+    expect(run, &stalled);
+}
+
+/// Idle workers poll once a second, so only a wake-up brings an effect sooner after their last poll. A slow machine needs
+/// more rounds to show that.
+pub fn put_wakes_the_workers(run: &mut Run) {
+    let is_woken = (0..20).any(|round| {
+        // The first two polls may still be a reaction to the last message.
+        let third_poll = count_in_server_log(run, "inbox_poll") + 3;
+        let mut before_that_poll = Instant::now();
+        wait_for("the workers to be idle", || {
+            let now = Instant::now();
+            if count_in_server_log(run, "inbox_poll") >= third_poll {
+                return Some(());
+            }
+            before_that_poll = now;
+            None
+        });
+        let message = [first(&format!("woken-{round}"))];
+        run.insist("put", &message[0]);
+        expect(run, &message);
+        before_that_poll.elapsed() < Duration::from_millis(900)
+    });
+    assert!(is_woken, "each message has waited for the next poll");
+}
+
+pub fn a_forked_child_ends_at_sigterm(run: &mut Run) {
+    let messages = steps(CONSUMER, "fork");
+    run.plan(&messages[0], "fork", 1);
+    store(run, &messages, 0);
+    expect(run, &messages);
+    assert_eq!(run.calls(), 1);
+}
+
+pub fn a_slow_handler_holds_up_only_its_context(run: &mut Run) {
     let slow = steps(CONSUMER, "slow");
     let others = ["a", "b", "c", "d"].map(|it| steps(CONSUMER, it)).concat();
     hang(run, &slow[..1]);
@@ -152,7 +195,7 @@ fn a_slow_handler_holds_up_only_its_context(run: &mut Run) {
     expect(run, &slow);
 }
 
-fn polls_only_for_idle_workers(run: &mut Run) {
+pub fn polls_only_for_idle_workers(run: &mut Run) {
     let messages = ["e", "f", "g", "h", "i"]
         .map(|it| steps(CONSUMER, it))
         .concat();
@@ -166,7 +209,7 @@ fn polls_only_for_idle_workers(run: &mut Run) {
 }
 
 /// A slow machine only makes the other handler later, so it cannot fail this case.
-fn nothing_starts_beside_an_alone_message_for_one_lease(run: &mut Run) {
+pub fn nothing_starts_beside_an_alone_message_for_one_lease(run: &mut Run) {
     let (suspect, other) = ([first("suspect")], [first("other")]);
     hang(run, &suspect);
     store(run, &suspect, 1);
@@ -188,8 +231,7 @@ fn expect_an_hour_of_backoff(run: &mut Run) {
     );
 }
 
-/// The error's text has a character that LATIN1 lacks.
-fn failures_follow_the_policy(run: &mut Run) {
+pub fn failures_follow_the_policy(run: &mut Run) {
     let message = [first("failing")];
     run.plan(&message[0], "raise", i32::MAX);
     store(run, &message, 0);
@@ -199,7 +241,25 @@ fn failures_follow_the_policy(run: &mut Run) {
     run.resolve_dead_letter(&message[0], "the handler failed", "inbox_skip");
 }
 
-fn crashes_follow_the_policy(run: &mut Run) {
+/// The text has a NUL character, and a euro sign, which LATIN1 lacks.
+pub fn error_text_in_another_encoding(run: &mut Run) {
+    let message = [first("encoding")];
+    run.plan(&message[0], "raise", 1);
+    store(run, &message, 0);
+    until(
+        run,
+        "SELECT last_error IS NOT NULL FROM inbox.inbox_messages",
+    );
+    let error: String = run.value("SELECT last_error FROM inbox.inbox_messages");
+    let has_euro_sign = error.contains('€') || error.to_lowercase().contains("20ac");
+    assert!(
+        error.contains("the handler failed") && has_euro_sign,
+        "{error}"
+    );
+    expect(run, &message);
+}
+
+pub fn crashes_follow_the_policy(run: &mut Run) {
     let message = [first("crashing")];
     store(run, &message, 2);
     expect_an_hour_of_backoff(run);
@@ -207,7 +267,7 @@ fn crashes_follow_the_policy(run: &mut Run) {
 }
 
 /// The server logs all parameters. Only the handler's own statement may have the payload.
-fn a_stored_payload_is_not_sent_back(run: &mut Run) {
+pub fn a_stored_payload_is_not_sent_back(run: &mut Run) {
     for fault in ["sql_error", "postpone"] {
         let payload = format!("stored-only-once-{fault}");
         let message = [Message {
@@ -224,7 +284,7 @@ fn a_stored_payload_is_not_sent_back(run: &mut Run) {
 }
 
 /// The signal arrives while one handler runs, and while a poll has leased more messages.
-fn gives_polled_messages_back_at_sigterm(run: &mut Run) {
+pub fn gives_polled_messages_back_at_sigterm(run: &mut Run) {
     let running = steps(CONSUMER, "running");
     hang(run, &running[..1]);
     store(run, &running[..2], 0);
@@ -232,7 +292,7 @@ fn gives_polled_messages_back_at_sigterm(run: &mut Run) {
     run.execute(&format!("SELECT pg_advisory_lock({POLLS})"));
     store(run, &[first("late"), first("later")], 0);
     until_waiting(run, POLLS, 1);
-    run.driver.process.sigterm();
+    run.driver.process.signal("TERM");
     run.driver.process.log_with("stopping");
     unlock(run, POLLS);
     unlock(run, HANDLERS);

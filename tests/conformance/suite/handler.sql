@@ -1,0 +1,43 @@
+-- The handler that all drivers call.
+
+CREATE TABLE effect (
+    consumer text, id text, context text, payload bytea, type text, "position" bigint, headers jsonb, key bytea,
+    attempts integer,
+    began_at timestamptz DEFAULT clock_timestamp(),
+    dangling bigint REFERENCES effect DEFERRABLE INITIALLY DEFERRED,
+    entry    bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY
+);
+
+-- The handler of this message meets the fault in its first calls. A sequence counts them, because it survives a rollback.
+CREATE TABLE fault (consumer text, id text, name text, times integer);
+CREATE SEQUENCE calls MINVALUE 0;
+
+CREATE FUNCTION disconnect() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_terminate_backend(pg_backend_pid());
+    PERFORM pg_sleep(600);      -- until the signal arrives
+END $$;
+
+CREATE FUNCTION deadlock() RETURNS void LANGUAGE plpgsql AS 'BEGIN RAISE deadlock_detected; END';
+
+-- Records the effect of a message. Returns the name of its fault, since only the driver can act out those of ../README.md.
+CREATE FUNCTION effect(
+    text, text, text, bytea, text, bigint, text DEFAULT NULL, bytea DEFAULT NULL, integer DEFAULT NULL)
+RETURNS text LANGUAGE plpgsql SECURITY DEFINER AS $$
+DECLARE
+    planned text := (SELECT CASE WHEN nextval('calls') <= f.times THEN f.name END FROM fault f WHERE f.consumer = $1 AND f.id = $2);
+BEGIN
+    INSERT INTO effect
+    VALUES ($1, $2, $3, $4, $5, $6, replace($7, '\u0000', '\ufffd')::jsonb, $8, $9, DEFAULT,
+        CASE planned WHEN 'deferred' THEN -1 END);
+    CASE planned
+        WHEN 'sql_error' THEN RAISE check_violation;
+        WHEN 'serialization' THEN RAISE serialization_failure;
+        WHEN 'disconnect' THEN PERFORM disconnect();
+        WHEN 'hang' THEN PERFORM pg_advisory_xact_lock_shared(1);
+        -- COMMIT succeeds, and then waits for a standby that does not exist.
+        WHEN 'hanging_commit' THEN SET LOCAL synchronous_commit = on;
+        ELSE NULL;
+    END CASE;
+    RETURN coalesce(planned, 'none');
+END $$;

@@ -1,0 +1,167 @@
+//! The cases that need a process of their own: installation, a timeout, and the ways in which `work` starts and ends.
+
+use std::{process::Command, slice, thread};
+
+use inbox_test_support::{Database, wait_for};
+
+use crate::{
+    driver::{Driver, Example, Trait},
+    message::{Message, steps},
+    process::Process,
+    run::Run,
+    server::{Edition, INBOX_SQL, cluster},
+    work::{self, CONSUMER, HANDLERS, STALLED, first, store, until, until_waiting},
+};
+
+fn expect_a_recorded_timeout(run: &mut Run) {
+    until(run, "SELECT attempts = 1 FROM inbox.inbox_messages");
+    let error: String = run.value("SELECT last_error FROM inbox.inbox_messages");
+    assert!(error.to_lowercase().contains("timeout"), "{error}");
+}
+
+/// A handler hangs outside the database, then in a statement, and then in a worker.
+pub fn timeout(example: Example, edition: Edition) {
+    let run = &mut Run::with(edition.database(), example, ("INBOX_TIMEOUT", "3"));
+
+    let stalled = [first("stalled")];
+    run.plan(&stalled[0], "stall", 1);
+    assert_eq!(run.outcome("deliver", &stalled[0]), "retry");
+    expect_a_recorded_timeout(run);
+    until(run, &format!("NOT EXISTS (SELECT {STALLED})"));
+    if example.has(Trait::Cancellation) {
+        run.driver.process.log_with("the handler was cancelled");
+    }
+    run.insist("release", &stalled[0]);
+    run.driver.process.log_with("the handler has ended");
+    run.expect(CONSUMER, &stalled);
+
+    for is_worker in [false, true] {
+        let blocked = [first(&format!("blocked-{is_worker}"))];
+        work::hang(run, &blocked);
+        if is_worker {
+            store(run, &blocked, 0);
+            work::start(run, "work");
+        } else {
+            assert_eq!(run.outcome("deliver", &blocked[0]), "retry");
+        }
+        expect_a_recorded_timeout(run);
+        until_waiting(run, HANDLERS, 0);
+        work::unlock(run, HANDLERS);
+        run.expect(CONSUMER, &blocked);
+    }
+    assert_eq!(run.interruptions, 0);
+}
+
+/// `CREATE EXTENSION` needs a schema that exists, whereas `inbox.sql` would create it.
+pub fn work_fails_without_an_inbox(example: Example, edition: Edition) {
+    let database = Database::bare_on(cluster());
+    if let Edition::Extension = edition {
+        database.execute("CREATE SCHEMA inbox AUTHORIZATION service");
+    }
+    let mut process = Process::start(&mut example.command(&database));
+    process.ask(&format!("work {}", first("none").encode()));
+    assert!(!process.succeeds());
+    process.log_with("inbox");
+}
+
+pub fn a_second_signal_ends_the_process(example: Example, edition: Edition) {
+    let run = &mut Run::new(example, edition, cluster().port());
+    let stalled = [first("stalled")];
+    run.plan(&stalled[0], "stall", 1);
+    store(run, &stalled, 0);
+    work::start(run, "work");
+    until(run, &format!("EXISTS (SELECT {STALLED})"));
+    let process = &mut run.driver.process;
+    process.signal("INT");
+    process.log_with("stopping");
+    process.signal("INT");
+    assert!(!process.succeeds());
+}
+
+pub fn works_in_a_thread(example: Example, edition: Edition) {
+    let run = &mut Run::new(example, edition, cluster().port());
+    let messages = steps(CONSUMER, "thread");
+    store(run, &messages, 0);
+    work::start(run, "work_in_thread");
+    work::expect(run, &messages);
+}
+
+/// It needs quotes, and has the placeholders of two drivers.
+const ODD_SCHEMA: &str = "Our In.box :a ?";
+
+pub fn installs_into_any_schema_and_keeps_a_newer_inbox(example: Example, edition: Edition) {
+    let schema = format!(r#""{ODD_SCHEMA}""#);
+    let database = Database::bare_on(cluster());
+    database.execute(include_str!("handler.sql"));
+    database.execute(&format!(
+        "GRANT CREATE ON DATABASE {} TO service",
+        database.name()
+    ));
+    if let Edition::Extension = edition {
+        database.execute(&format!(
+            "CREATE SCHEMA {schema}; CREATE EXTENSION sequential_inbox SCHEMA {schema};
+             SELECT {schema}.inbox_grant('service', 'consumer')"
+        ));
+    }
+    let setting = ("INBOX_SCHEMA", ODD_SCHEMA);
+    let run = &mut Run::with(database, example, setting);
+    let mut command = example.command(&run.database);
+    command.envs([setting]);
+    install_together(run, command);
+
+    let messages = steps("plain", "odd-schema");
+    run.plan(&messages[0], "raise", 1);
+    assert_eq!(run.outcome("deliver", &messages[0]), "retry");
+    run.plan(&messages[1], "postpone", 1);
+    assert_eq!(run.outcome("deliver", &messages[1]), "postponed");
+    run.execute(&format!(
+        "UPDATE {schema}.sequenced_message SET next_attempt_at = now()"
+    ));
+    run.insist("put", &messages[2]);
+    run.insist("drain", &messages[2]);
+    run.expect_effects(&messages);
+
+    run.execute(&match edition {
+        Edition::Extension => {
+            "UPDATE pg_extension SET extversion = '99.0.0' WHERE extname = 'sequential_inbox'"
+                .into()
+        }
+        Edition::InboxSql => format!(
+            "SET LOCAL ROLE service; SET LOCAL inbox_install.schema = '{ODD_SCHEMA}'; {}",
+            INBOX_SQL.replace(env!("CARGO_PKG_VERSION"), "99.0.0")
+        ),
+    });
+    let functions = "SELECT array_agg(xmin::text ORDER BY oid) FROM pg_proc";
+    let before: Vec<String> = run.value(functions);
+    install(&mut run.driver);
+    assert!(
+        before == run.value::<Vec<String>>(functions),
+        "it has changed"
+    );
+    let [message, ..] = steps("plain", "newer");
+    run.deliver(slice::from_ref(&message));
+    run.expect_effects(&[message]);
+    assert_eq!(run.interruptions, 0);
+}
+
+fn install(driver: &mut Driver) {
+    let answer = driver.ask("install", &Message::default());
+    assert_eq!(answer.as_deref(), Some("ok"));
+}
+
+/// Both installations wait for the lock that the file takes, and start together.
+fn install_together(run: &mut Run, other: Command) {
+    let mut other = Driver::start(run.example, other);
+    let mut gate = run.database.observer();
+    gate.batch_execute("BEGIN; SELECT pg_advisory_xact_lock(hashtext('sequential_inbox'))")
+        .unwrap();
+    thread::scope(|scope| {
+        for driver in [&mut run.driver, &mut other] {
+            scope.spawn(|| install(driver));
+        }
+        let both_wait = "SELECT FROM pg_locks JOIN pg_database d ON d.oid = database
+                         WHERE datname = current_database() AND locktype = 'advisory' AND NOT granted HAVING count(*) = 2";
+        wait_for("both to wait", || gate.query_opt(both_wait, &[]).unwrap());
+        drop(gate);
+    });
+}
