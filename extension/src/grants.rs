@@ -1,6 +1,7 @@
 //! Grants privileges while a script upgrades the extension.
 
 use std::ffi::CStr;
+use std::panic::AssertUnwindSafe;
 
 use pgrx::pg_sys::BuiltinOid::TEXTOID;
 use pgrx::prelude::*;
@@ -8,16 +9,14 @@ use pgrx::prelude::*;
 use crate::base::spi::{Db, Statement, value};
 
 /// While a script creates or upgrades an extension, Postgres saves each changed privilege as an initial one, and `pg_dump`
-/// leaves initial privileges out.
+/// leaves initial privileges out. Postgres has no function that suspends this.
 fn outside_script<T>(run: impl FnOnce() -> T) -> T {
-    // SAFETY: a backend has one thread. After an error, Postgres resets this itself.
-    unsafe {
-        let is_in_script = pg_sys::creating_extension;
-        pg_sys::creating_extension = false;
-        let result = run();
-        pg_sys::creating_extension = is_in_script;
-        result
-    }
+    // SAFETY: a backend has one thread. This is no setting, so Postgres keeps no copy that it could restore later.
+    let set = |is_in_script| unsafe { (&raw mut pg_sys::creating_extension).replace(is_in_script) };
+    let was_in_script = set(false);
+    PgTryBuilder::new(AssertUnwindSafe(run))
+        .finally(|| _ = set(was_in_script))
+        .execute()
 }
 
 /// `_inbox_run_outside_script(statement)`. The text is not decoded, so this works with every encoding.

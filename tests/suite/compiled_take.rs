@@ -5,6 +5,7 @@ use std::thread;
 use inbox_test_support::{
     Database,
     inbox::{Session, blocked, sqlstate},
+    releases::INBOX_SQL,
     retention::{pack, rotate},
 };
 
@@ -40,6 +41,15 @@ fn with_extension(set_up: &str) -> (Database, Session) {
     session.run("CREATE EXTENSION sequential_inbox; SET track_functions = 'pl'");
     session.run(set_up);
     (database, session)
+}
+
+fn each_edition() -> [Database; 2] {
+    ["CREATE EXTENSION sequential_inbox", INBOX_SQL].map(|install| {
+        let database = Database::bare();
+        database.execute(install);
+        database.execute(SET_UP);
+        database
+    })
 }
 
 /// Runs `SELECT call` after `before`, and rolls both back. Returns the result with the state or the SQLSTATE, and whether SQL was called.
@@ -408,6 +418,95 @@ fn the_tests_of_races_and_batches_use_it() {
         assert!(calls.len() > 3);
         for call in calls {
             assert!(!observe(&mut session, "", &call).1, "{set_up:.60}: {call}");
+        }
+    }
+}
+
+#[test]
+fn a_call_that_times_out_leaves_the_settings_of_its_session_alone() {
+    let settings = "SELECT array_agg(name || ' = ' || setting) FROM pg_settings";
+    for database in each_edition() {
+        let [mut handler, mut other] = [(); 2].map(|()| Session::new(&database));
+        other.run(
+            "SELECT inbox_put('line', 'stored', 'c', 'p'), take('numbers', 'm1', 'c'), take('order', 'm1', 'c', 'placed')",
+        );
+        let before: Vec<String> = other.value(settings, &[]);
+        handler.run(
+            "BEGIN; SELECT take('line', 'stored', 'c'), take('numbers', 'm2', 'c', NULL, 2),
+                 take('order', 'm2', 'c', 'placed'), take('plain', 'm', NULL)",
+        );
+        for call in [
+            "take('line', 'stored', 'c')",
+            "take('numbers', 'm2', 'c', NULL, 2)",
+            "take('plain', 'm', NULL)",
+            "inbox_receive('paid', 'm3', 'c')",
+            "inbox_claim('plain', 'm')",
+            "inbox_claim('placed', 'm2', inbox_sequence('order', 'c'))",
+            "inbox_claim_batch('plain', '{m}')",
+        ] {
+            for begin in ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ"] {
+                for (timeout, code) in [("lock_timeout", "55P03"), ("statement_timeout", "57014")] {
+                    other.run(&format!("{begin}; SET LOCAL {timeout} = '20 ms'"));
+                    let result = other.query(&format!("SELECT {call}"), &[]);
+                    assert_eq!(sqlstate(result), code, "{call}");
+                    other.rollback();
+                    let mut changed: Vec<String> = other.value(settings, &[]);
+                    changed.retain(|it| !before.contains(it));
+                    assert!(changed.is_empty(), "{begin}; {call}: {changed:?}");
+                }
+            }
+        }
+    }
+}
+
+/// A session keeps the plans that it has made while the tables were tiny, and then all indexes look equally good.
+#[test]
+fn plans_for_tiny_tables_read_no_other_context() {
+    const OTHERS: i64 = 500;
+    let calls = [
+        "take('numbers', '#1', '#')",
+        "take('numbers', '#2', '#', NULL, 2)",
+        "take('numbers', '#2', '#', NULL, 3)",
+        "take('order', '#', '#', 'placed')",
+        "inbox_claim('noted', '#', inbox_sequence('order', '#'))",
+        "inbox_receive('paid', '#', '#')",
+        "take('ending', '#1', '#', 'e')",
+        "take('ending', '#2', '#', 'end', 2)",
+        "inbox_put('line', '#', '#', 'p')",
+        "take('line', '#', '#')",
+        "inbox_fail('plain', '#', payload => 'p'), inbox_claim('plain', '#')",
+    ];
+    let rows_read = "SELECT sum(pg_stat_get_xact_tuples_returned(oid))::bigint FROM pg_class WHERE relnamespace = 'public'::regnamespace";
+    let grow = format!(
+        "SELECT take('numbers', n, n), take('order', n, n, 'placed'), take('ending', n, n, 'e'), inbox_put('line', n, n, 'p')
+         FROM generate_series(1, {OTHERS}) AS number, format('other %s', number) AS n"
+    );
+    for first in [
+        "",
+        "SELECT take('numbers', 'first', 'first')",
+        "SELECT take('order', 'first', 'first', 'placed')",
+        "SELECT inbox_put('line', 'first', 'first', 'p')",
+    ] {
+        for database in each_edition() {
+            let mut session = Session::new(&database);
+            // In one transaction, so that autovacuum cannot replace the statistics, and with them the plans.
+            session.run(&format!("BEGIN; {first}; ANALYZE"));
+            // A foreign key gets its lasting plan at the sixth check.
+            for context in 0..6 {
+                for call in calls {
+                    session.run(&format!(
+                        "SELECT {}",
+                        call.replace('#', &format!("early {context}"))
+                    ));
+                }
+            }
+            session.run(&grow);
+            for call in calls {
+                let before: i64 = session.value(rows_read, &[]);
+                session.run(&format!("SELECT {}", call.replace('#', "late")));
+                let read = session.value::<i64>(rows_read, &[]) - before;
+                assert!(read < OTHERS / 2, "{first}: {call} reads {read} rows");
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 pub mod insert;
 pub mod nowait;
 pub mod probe;
+mod session;
 pub mod shape;
 pub mod spi;
 pub mod tables;

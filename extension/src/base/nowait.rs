@@ -7,9 +7,12 @@ use std::time::Duration;
 use pgrx::pg_sys;
 use pgrx::{PgSqlErrorCode, PgTryBuilder, check_for_interrupts};
 
+use super::session::with_setting;
+
 /// Runs `work` in a subtransaction and returns its result. If a lock is not available in time, or if `work` returns
 /// `None`, rolls `work` back and returns `None`.
 pub fn with_lock_timeout<T>(timeout: Duration, work: impl FnOnce() -> Option<T>) -> Option<T> {
+    let millis = CString::new(timeout.as_millis().to_string()).unwrap_or_default();
     // SAFETY: PL/pgSQL runs its exception blocks in the same order. Starting and ending a
     // subtransaction changes the memory context and the resource owner, so every path restores them.
     unsafe {
@@ -27,12 +30,12 @@ pub fn with_lock_timeout<T>(timeout: Duration, work: impl FnOnce() -> Option<T>)
         pg_sys::MemoryContextSwitchTo(memory_context);
         let work = AssertUnwindSafe(work);
         PgTryBuilder::new(AssertUnwindSafe(move || {
-            let setting_level = pg_sys::NewGUCNestLevel();
-            set_lock_timeout(timeout);
-            let result = { work }.0();
-            // A timeout that is over just as the lock arrives is only reported at the next check. It must not come after this block.
-            check_for_interrupts!();
-            pg_sys::AtEOXact_GUC(true, setting_level);
+            let result = with_setting(c"lock_timeout", &millis, || {
+                let result = { work }.0();
+                // A timeout that is over just as the lock arrives is only reported at the next check. It must not come after this block.
+                check_for_interrupts!();
+                result
+            });
             if result.is_some() {
                 pg_sys::ReleaseCurrentSubTransaction();
                 outside();
@@ -54,23 +57,5 @@ pub fn with_lock_timeout<T>(timeout: Duration, work: impl FnOnce() -> Option<T>)
             error.rethrow()
         })
         .execute()
-    }
-}
-
-/// Sets `lock_timeout` until the current nest level of settings ends.
-fn set_lock_timeout(timeout: Duration) {
-    let value = CString::new(timeout.as_millis().to_string()).unwrap_or_default();
-    // SAFETY: the texts are NUL-terminated, and every user may change this setting.
-    unsafe {
-        pg_sys::set_config_option(
-            c"lock_timeout".as_ptr(),
-            value.as_ptr(),
-            pg_sys::GucContext::PGC_USERSET,
-            pg_sys::GucSource::PGC_S_SESSION,
-            pg_sys::GucAction::GUC_ACTION_SAVE,
-            true,
-            0,
-            false,
-        );
     }
 }

@@ -15,6 +15,7 @@ use pgrx::pg_sys::{self, BuiltinOid};
 use pgrx::{FromDatum, IntoDatum, PgLogLevel, PgSqlErrorCode, function_name};
 
 use super::Script;
+use super::session::with_setting;
 
 /// A statement with the types of its parameters. It must be a `static`, because its address
 /// identifies its plan.
@@ -102,7 +103,6 @@ impl Db {
     /// Runs a statement. At READ COMMITTED, it sees all that is committed.
     pub fn execute(&self, statement: &'static Statement, values: &[Value]) -> Rows {
         self.use_spi();
-        let _indexes = PreferIndexes::begin();
         let plan = self.plan(statement);
         let mut datums: Vec<_> = values
             .iter()
@@ -114,7 +114,7 @@ impl Db {
             .collect();
         // SAFETY: the plan is kept, and the arrays have one element for each parameter. SPI sets
         // its globals for this statement.
-        unsafe {
+        let run = || unsafe {
             let status = pg_sys::SPI_execute_plan(
                 plan.as_ptr(),
                 datums.as_mut_ptr(),
@@ -127,7 +127,9 @@ impl Db {
                 table: NonNull::new(pg_sys::SPI_tuptable),
                 count: pg_sys::SPI_processed as usize,
             }
-        }
+        };
+        // Any execution may plan the statement again. A plan for a small table must not keep reading all of it while it grows.
+        with_setting(c"enable_seqscan", c"off", run)
     }
 
     /// Opens a cursor for a query without parameters. Unlike DECLARE, this does not plan the query again.
@@ -182,24 +184,6 @@ impl Drop for Db {
             // SAFETY: this ends the connection, also after an error.
             unsafe { pg_sys::SPI_finish() };
         }
-    }
-}
-
-/// Turns `enable_seqscan` off until it is dropped, as the SQL functions do. A plan that was made for a small table would otherwise
-/// keep reading all of it while it grows. This sets the variable, because SET takes as long as a lookup.
-struct PreferIndexes(bool);
-
-impl PreferIndexes {
-    fn begin() -> Self {
-        // SAFETY: a backend has one thread.
-        Self(unsafe { (&raw mut pg_sys::enable_seqscan).replace(false) })
-    }
-}
-
-impl Drop for PreferIndexes {
-    fn drop(&mut self) {
-        // SAFETY: a backend has one thread.
-        unsafe { pg_sys::enable_seqscan = self.0 };
     }
 }
 

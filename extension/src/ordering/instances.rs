@@ -18,9 +18,10 @@ static CREATE_INSTANCE: Statement = Statement::new(
      RETURNING id",
     &[TEXTOID, TEXTOID, INTERVALOID, INT8OID, BOOLOID],
 );
+/// IS TRUE keeps the planner from the index `sequence_instance_expiry`, in which it would read all open instances.
 static LOCK_INSTANCE: Statement = Statement::new(
     "UPDATE {s}sequence_instance i SET next_position = i.next_position OPERATOR(pg_catalog.+) 1 \
-     WHERE i.id OPERATOR(pg_catalog.=) $1 AND i.state OPERATOR(pg_catalog.=) 'OPEN' \
+     WHERE i.id OPERATOR(pg_catalog.=) $1 AND (i.state OPERATOR(pg_catalog.=) 'OPEN') IS TRUE \
          AND (i.next_position OPERATOR(pg_catalog.=) $2 OR i.next_position IS NULL AND $2 IS NULL) \
          AND i.processed_ahead OPERATOR(pg_catalog.=) '{}'",
     &[INT8OID, INT8OID],
