@@ -6,7 +6,9 @@ use std::panic::AssertUnwindSafe;
 use pgrx::pg_sys::BuiltinOid::TEXTOID;
 use pgrx::prelude::*;
 
-use crate::base::spi::{Db, Statement, value};
+use crate::base::call::Call;
+use crate::base::spi::{Db, Statement};
+use crate::base::value::value;
 
 /// While a script creates or upgrades an extension, Postgres saves each changed privilege as an initial one, and `pg_dump`
 /// leaves initial privileges out. Postgres has no function that suspends this.
@@ -27,11 +29,11 @@ fn inbox_run_outside_script_5(statement: &CStr) -> Result<(), spi::Error> {
 
 /// `_inbox_grant_again(role, access)` of 0.4.0
 #[pg_extern(sql = false)]
-fn inbox_grant_again_4(role: &str, access: &str, call: pg_sys::FunctionCallInfo) {
+fn inbox_grant_again_4(role: &str, access: &str, call: Call<'_>) {
     static GRANT: Statement = Statement::new(
         "SELECT {s}inbox_grant($1::pg_catalog.name, $2)",
         &[TEXTOID, TEXTOID],
     );
-    let db = Db::connect(call);
+    let db = Db::of(call);
     outside_script(|| db.execute(&GRANT, &[value(role), value(access)]));
 }

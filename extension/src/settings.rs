@@ -5,7 +5,6 @@
 //! SHOW returns the built-in default.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +12,6 @@ use std::time::Duration;
 
 use pgrx::guc::{GucContext, GucFlags, GucRegistry, GucSetting};
 use pgrx::prelude::*;
-
-use crate::base::probe::{Key, PageVersion, Row, Table};
-use crate::base::spi::Db;
-use crate::base::tables::{BY_KEY, SETTINGS};
-use crate::base::{Fast, UseSql};
 
 /// The table `inbox_setting` has the value.
 const NOT_SET: i32 = -1;
@@ -79,33 +73,6 @@ pub fn housekeeping_interval() -> Duration {
 /// Whether this session counts events.
 pub fn track() -> bool {
     TRACK.get()
-}
-
-/// Returns the `claim_retention` in use, as `_inbox_read_setting()` does. Each message of a position stream needs it, so its row
-/// is cached like a declaration.
-pub fn claim_retention(db: &Db) -> Fast<Interval> {
-    const NAME: &str = "claim_retention";
-    thread_local! {
-        static KNOWN: Cell<Option<(Interval, PageVersion)>> = const { Cell::new(None) };
-    }
-    if let Some(parameter) = inbox_parameter_4(NAME) {
-        return parameter.parse().map_err(|_| UseSql);
-    }
-    let settings = Table::open_briefly(db, &SETTINGS)?;
-    if let Some((retention, _)) = KNOWN.get().filter(|it| settings.is_unchanged(it.1)) {
-        return Ok(retention);
-    }
-    // No lock protects the row. An UPDATE either comes after this version of the page, or the second read sees that it has begun.
-    let key = [Key::Text(NAME)];
-    let page = settings.read(BY_KEY, key, |row| row.committed_page());
-    let version = page.and_then(|page| settings.version(page));
-    let read = |row: &Row| {
-        let retention = row.get::<&str>(c"value")?.parse().ok()?;
-        let is_settled = row.committed_page() == page && !row.may_be_deleted();
-        KNOWN.set(version.filter(|_| is_settled).map(|it| (retention, it)));
-        Some(retention)
-    };
-    settings.read(BY_KEY, key, read).ok_or(UseSql)
 }
 
 /// Whether somebody has set a parameter, even if only to its default.

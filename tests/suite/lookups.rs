@@ -100,8 +100,7 @@ fn a_position_stream_has_its_claims_only_in_the_ring() {
     assert_eq!(session.value::<i64>(rows, &[]), 0);
 }
 
-/// The commit of an UPDATE does not change the page by which the library caches the setting. It reads
-/// the setting as long as the extension is not updated from 0.5.0.
+/// Until the extension is updated from 0.5.0, a claim that must outlive the ring also gets a row with its instance.
 #[test]
 fn a_position_stream_of_0_5_0_sees_each_change_of_claim_retention() {
     let database = Database::bare();

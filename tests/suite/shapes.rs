@@ -38,8 +38,15 @@ fn warm(database: &Database) -> Session {
 }
 
 /// Returns such a session for the current script, and for each released one that the library supports.
-fn each_script() -> [Session; 4] {
-    ["", "VERSION '0.5.0'", "VERSION '0.4.0'", "VERSION '0.3.0'"].map(|version| {
+fn each_script() -> [Session; 5] {
+    [
+        "",
+        "VERSION '0.6.0'",
+        "VERSION '0.5.0'",
+        "VERSION '0.4.0'",
+        "VERSION '0.3.0'",
+    ]
+    .map(|version| {
         let database = Database::bare();
         database.execute(&format!("CREATE EXTENSION sequential_inbox {version}"));
         warm(&database)
@@ -78,7 +85,6 @@ fn all_survive(changes: &[&str]) {
     }
 }
 
-/// Released scripts have no compiled take.
 #[test]
 fn takes_survive_changed_tables() {
     let mut session = warm(&Database::new());
@@ -211,7 +217,7 @@ fn added_constraints_are_enforced() {
 
 #[test]
 fn a_claim_table_without_its_unique_key_is_an_error() {
-    let [current, five, four, three] = each_script();
+    let [current, six, five, four, three] = each_script();
     let standalone = Database::bare();
     standalone.execute(include_str!("../../client/inbox.sql"));
     let calls = [
@@ -231,6 +237,7 @@ fn a_claim_table_without_its_unique_key_is_an_error() {
     for (mut session, levels, newer) in [
         (current, 3, &newer[..]),
         (warm(&standalone), 3, &newer),
+        (six, 3, &newer),
         (five, 3, &newer),
         (four, 1, &[]),
         (three, 1, &[]),
@@ -287,7 +294,7 @@ fn packed_claims_are_found_in_changed_tables() {
         let changes = (0..20).map(|run| format!("ALTER TABLE inbox_packed_{run} {change};"));
         survives(&mut session, &changes.collect::<String>(), "true");
     }
-    // A missing column must not be taken for a script without packed claims.
+    // A missing column must not be taken for a ring without packed claims.
     session.run("BEGIN; ALTER TABLE inbox_claim_ring RENAME runs TO other");
     assert_eq!(sqlstate(try_claim(&mut session, "old")), "42703");
     session.rollback();
@@ -311,8 +318,7 @@ fn plans_for_a_small_table_use_its_indexes() {
 fn unchanged_tables_need_no_fallback() {
     for install in [
         "",
-        "VERSION '0.5.0'",
-        "VERSION '0.4.0'",
+        "VERSION '0.6.0'",
         "VERSION '0.1.0'; ALTER EXTENSION sequential_inbox UPDATE",
     ] {
         let database = Database::bare();

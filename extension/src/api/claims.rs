@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use pgrx::fcinfo::pg_getarg_datum;
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTARRAYOID, TEXTOID};
 use pgrx::prelude::*;
 
 use super::{simple_key, valid_key};
+use crate::base::call::Call;
 use crate::base::nowait::with_lock_timeout;
-use crate::base::spi::{Db, Statement, value};
-use crate::base::{Fast, Script, UseSql, require};
+use crate::base::spi::{Db, Statement};
+use crate::base::value::value;
+use crate::base::{Fast, UseSql, require};
 use crate::claims::store::{self, Arbiter, Sequenced};
 use crate::ordering::declared::{Ordering, Sequence, may_belong_elsewhere};
 use crate::ordering::instances::sequence_of;
@@ -48,13 +49,11 @@ fn fast_plain(db: &Db, consumer: &str, id: &str) -> Fast<bool> {
 
 fn fast_sequenced(db: &Db, message_type: &str, id: &str, instance: i64) -> Fast<bool> {
     let name = sequence_of(db, instance)?;
-    if db.script() >= Script::V5 {
-        let sequence = Sequence::read(db, &name)?;
-        require(sequence.ordering == Ordering::Conditions && !sequence.has_sql_rules)?;
-        require(!may_belong_elsewhere(db, message_type, &name)?)?;
-    }
+    let sequence = Sequence::read(db, &name)?;
+    require(sequence.ordering == Ordering::Conditions && !sequence.has_sql_rules)?;
+    require(!may_belong_elsewhere(db, message_type, &name)?)?;
     let (claims, records) = (Sequenced::open(db)?, Records::open(db)?);
-    let is_claimed = claims.claim(message_type, id, instance, None);
+    let is_claimed = claims.claim(message_type, id, instance);
     if is_claimed {
         records.resolve_failure(message_type, id, Some(instance));
     }
@@ -62,7 +61,7 @@ fn fast_sequenced(db: &Db, message_type: &str, id: &str, instance: i64) -> Fast<
 }
 
 /// Returns one value for each id. A repeated id is claimed once.
-fn fast_batch(db: &Db, consumer: Option<&str>, ids: Option<Array<&str>>) -> Fast<Vec<bool>> {
+fn fast_batch(db: &Db, consumer: Option<&str>, ids: Option<&Array<&str>>) -> Fast<Vec<bool>> {
     let (consumer, ids) = consumer.zip(ids).ok_or(UseSql)?;
     require((1..=BATCH).contains(&ids.len()))?;
     let ids = ids.iter().map(|id| Ok(simple_key(Some(consumer), id)?.1));
@@ -77,23 +76,53 @@ fn fast_batch(db: &Db, consumer: Option<&str>, ids: Option<Array<&str>>) -> Fast
 
 impl For {
     fn claim(self, db: &Db, name: Option<&str>, id: Option<&str>) -> bool {
-        let key = simple_key(name, id);
-        let in_sql =
-            |statement, values: &[_]| db.execute(statement, values).get(0, 0) == Some(true);
-        match self {
-            Self::Consumer => key
-                .and_then(|(consumer, id)| fast_plain(db, consumer, id))
-                .unwrap_or_else(|_| in_sql(&CLAIM_PLAIN, &[value(name), value(id)])),
-            Self::Instance(instance) => {
-                let _wait = Wait::begin_if(Kind::Sequence, name.unwrap_or_default(), || {
-                    self.is_in_flight(db, name, id)
-                });
-                key.and_then(|(name, id)| fast_sequenced(db, name, id, instance.ok_or(UseSql)?))
-                    .unwrap_or_else(|_| {
-                        in_sql(&CLAIM_SEQUENCED, &[value(name), value(id), value(instance)])
-                    })
-            }
-        }
+        // The fast path of a plain consumer counts its wait itself.
+        let _wait = Wait::begin_if(Kind::Sequence, name.unwrap_or_default(), || {
+            matches!(self, Self::Instance(_)) && self.is_in_flight(db, name, id)
+        });
+        let fast = simple_key(name, id).and_then(|(name, id)| match self {
+            Self::Consumer => fast_plain(db, name, id),
+            Self::Instance(instance) => fast_sequenced(db, name, id, instance.ok_or(UseSql)?),
+        });
+        fast.unwrap_or_else(|_| self.claim_in_sql(db, name, id))
+    }
+
+    pub fn claim_in_sql(self, db: &Db, name: Option<&str>, id: Option<&str>) -> bool {
+        let (name, id) = (value(name), value(id));
+        let rows = match self {
+            Self::Consumer => db.execute(&CLAIM_PLAIN, &[name, id]),
+            Self::Instance(instance) => db.execute(&CLAIM_SEQUENCED, &[name, id, value(instance)]),
+        };
+        rows.get(0, 0) == Some(true)
+    }
+
+    /// Counts the result of a claim, and returns it.
+    pub fn counted(self, name: Option<&str>, is_claimed: bool) -> bool {
+        let counter = if is_claimed {
+            Counter::Claimed
+        } else {
+            Counter::Duplicate
+        };
+        self.count(name, counter, 1);
+        is_claimed
+    }
+
+    /// Runs `claim` unless it has to wait for another transaction, or returns `None`. Counts the answer.
+    pub fn without_waiting(
+        self,
+        db: &Db,
+        name: Option<&str>,
+        claim: impl FnOnce() -> Option<bool>,
+    ) -> &'static str {
+        db.use_spi();
+        // A lock timeout of 1 ms is the shortest.
+        let (counter, answer) = match with_lock_timeout(Duration::from_millis(1), claim) {
+            Some(true) => (Counter::Claimed, "claimed"),
+            Some(false) => (Counter::Duplicate, "duplicate"),
+            None => (Counter::InFlight, "in_flight"),
+        };
+        self.count(name, counter, 1);
+        answer
     }
 
     fn is_in_flight(self, db: &Db, name: Option<&str>, id: Option<&str>) -> bool {
@@ -115,51 +144,29 @@ impl For {
     }
 }
 
-pub fn claim(db: &Db, owner: For, name: Option<&str>, id: Option<&str>) -> bool {
-    let is_claimed = owner.claim(db, name, id);
-    owner.count(
-        name,
-        if is_claimed {
-            Counter::Claimed
-        } else {
-            Counter::Duplicate
-        },
-        1,
-    );
-    is_claimed
+fn claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> bool {
+    owner.counted(name, owner.claim(&Db::of(call), name, id))
 }
 
-/// Claims without waiting for another transaction.
-pub fn try_claim(db: &Db, owner: For, name: Option<&str>, id: Option<&str>) -> &'static str {
-    db.use_spi();
-    // Another transaction can still claim the message after the check. A lock timeout of 1 ms is
-    // the shortest.
-    let is_claimed = with_lock_timeout(Duration::from_millis(1), || {
-        (!owner.is_in_flight(db, name, id)).then(|| owner.claim(db, name, id))
-    });
-    let (counter, answer) = match is_claimed {
-        Some(true) => (Counter::Claimed, "claimed"),
-        Some(false) => (Counter::Duplicate, "duplicate"),
-        None => (Counter::InFlight, "in_flight"),
-    };
-    owner.count(name, counter, 1);
-    answer
+/// Another transaction can still claim the message after the look at its claim. Then the lock timeout ends the wait.
+fn try_claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> &'static str {
+    let db = Db::of(call);
+    owner.without_waiting(&db, name, || {
+        (!owner.is_in_flight(&db, name, id)).then(|| owner.claim(&db, name, id))
+    })
 }
 
-pub fn claim_batch(
-    script: Script,
+pub fn claim_batch_in_sql<'a>(
+    db: &Db,
     consumer: Option<&str>,
-    ids: Option<Array<&str>>,
-    call: pg_sys::FunctionCallInfo,
+    ids: Option<Array<'a, &'a str>>,
 ) -> Vec<bool> {
-    let db = Db::of(script, call);
-    let results = fast_batch(&db, consumer, ids).unwrap_or_else(|_| {
-        // SAFETY: the function has two arguments.
-        let ids = unsafe { pg_getarg_datum(call, 1) };
-        db.execute(&CLAIM_BATCH, &[value(consumer), ids])
-            .get(0, 0)
-            .unwrap_or_default()
-    });
+    let rows = db.execute(&CLAIM_BATCH, &[value(consumer), value(ids)]);
+    rows.get(0, 0).unwrap_or_default()
+}
+
+/// Counts the results of a batch, and returns them.
+pub fn counted_batch(consumer: Option<&str>, results: Vec<bool>) -> Vec<bool> {
     let claimed = results.iter().filter(|is_claimed| **is_claimed).count();
     For::Consumer.count(consumer, Counter::Claimed, claimed);
     For::Consumer.count(consumer, Counter::Duplicate, results.len() - claimed);
@@ -168,12 +175,8 @@ pub fn claim_batch(
 
 /// `inbox_claim(consumer, message_id)`
 #[pg_extern(sql = false)]
-fn inbox_claim_plain_5(
-    consumer: Option<&str>,
-    id: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> bool {
-    claim(&Db::of(Script::V5, call), For::Consumer, consumer, id)
+fn inbox_claim_plain_5(consumer: Option<&str>, id: Option<&str>, call: Call<'_>) -> bool {
+    claim(call, For::Consumer, consumer, id)
 }
 
 /// `inbox_claim(message_type, idempotence_id, sequence_instance_id)`
@@ -182,14 +185,9 @@ fn inbox_claim_sequenced_5(
     message_type: Option<&str>,
     id: Option<&str>,
     instance: Option<i64>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) -> bool {
-    claim(
-        &Db::of(Script::V5, call),
-        For::Instance(instance),
-        message_type,
-        id,
-    )
+    claim(call, For::Instance(instance), message_type, id)
 }
 
 /// `inbox_try_claim(consumer, message_id)`
@@ -197,9 +195,9 @@ fn inbox_claim_sequenced_5(
 fn inbox_try_claim_plain_5(
     consumer: Option<&str>,
     id: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) -> &'static str {
-    try_claim(&Db::of(Script::V5, call), For::Consumer, consumer, id)
+    try_claim(call, For::Consumer, consumer, id)
 }
 
 /// `inbox_try_claim(message_type, idempotence_id, sequence_instance_id)`
@@ -208,22 +206,20 @@ fn inbox_try_claim_sequenced_5(
     message_type: Option<&str>,
     id: Option<&str>,
     instance: Option<i64>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) -> &'static str {
-    try_claim(
-        &Db::of(Script::V5, call),
-        For::Instance(instance),
-        message_type,
-        id,
-    )
+    try_claim(call, For::Instance(instance), message_type, id)
 }
 
 /// `inbox_claim_batch(consumer, message_ids)`
 #[pg_extern(sql = false)]
-fn inbox_claim_batch_5(
+fn inbox_claim_batch_5<'a>(
     consumer: Option<&str>,
-    ids: Option<Array<&str>>,
-    call: pg_sys::FunctionCallInfo,
+    ids: Option<Array<'a, &'a str>>,
+    call: Call<'_>,
 ) -> Vec<bool> {
-    claim_batch(Script::V5, consumer, ids, call)
+    let db = Db::of(call);
+    let results = fast_batch(&db, consumer, ids.as_ref())
+        .unwrap_or_else(|_| claim_batch_in_sql(&db, consumer, ids));
+    counted_batch(consumer, results)
 }

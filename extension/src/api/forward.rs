@@ -1,21 +1,78 @@
-//! Passes a call on to the SQL function that has all its rules, without a statement and without decoding its arguments.
+//! Functions that may pass their call on to the SQL function with all the rules, without a statement and without decoding the arguments.
+//!
+//! An error of the SQL function must reach the client whole, but one that passes through Rust loses its context and its constraint.
+//! So it jumps over the Rust frames, and these must own nothing. That is why only this module has such frames: the fast path has
+//! returned before SQL begins.
 
 use std::ffi::CStr;
 use std::ptr;
 
-use pgrx::pg_sys;
+use pgrx::pg_sys::{self, Datum, FunctionCallInfo};
+use pgrx::pgrx_extern_c_guard;
 
+use crate::base::Fast;
+use crate::base::call::Call;
 use crate::statistics;
 
-/// Tells Postgres how to call a function that bypasses `#[pg_extern]`.
-pub static CONVENTION: pg_sys::Pg_finfo_record = pg_sys::Pg_finfo_record { api_version: 1 };
+/// Exports the C function `$symbol`. It calls the SQL function `$sql` unless the fast path returns a result. `$sql` has the same schema,
+/// arguments and result as the function that the scripts declare with this symbol, and the fast path relies on these, too.
+macro_rules! forwarding_function {
+    ($symbol:literal, $fast_path:path, $sql:literal) => {
+        const _: () = {
+            use pgrx::pg_sys::{Datum, FunctionCallInfo, Pg_finfo_record};
 
-/// Calls the function of this name that has the same schema and arguments. Looks it up once for each statement.
+            #[unsafe(export_name = $symbol)]
+            unsafe extern "C-unwind" fn function(call: FunctionCallInfo) -> Datum {
+                // SAFETY: Postgres passes a valid call, and this frame owns nothing.
+                unsafe { $crate::api::forward::answer(call, $fast_path, $sql) }
+            }
+
+            #[unsafe(export_name = concat!("pg_finfo_", $symbol))]
+            extern "C" fn convention() -> &'static Pg_finfo_record {
+                &Pg_finfo_record { api_version: 1 }
+            }
+        };
+    };
+}
+pub(super) use forwarding_function;
+
+/// # Safety
+/// Only for [`forwarding_function`].
+pub unsafe fn answer(
+    call: FunctionCallInfo,
+    fast_path: unsafe fn(Call<'_>) -> Fast<Datum>,
+    sql: &CStr,
+) -> Datum {
+    // SAFETY: the call is valid. All steps but the SQL function run under a guard, and all variables of this frame are `Copy`.
+    unsafe {
+        if let Some(result) = pgrx_extern_c_guard(|| fast_path(Call::new(call)).ok()) {
+            return result;
+        }
+        let mut usage = pg_sys::PgStat_FunctionCallUsage::default();
+        let (function, inner) = pgrx_extern_c_guard(|| {
+            let inner = copy_call(call, sql);
+            pg_sys::pgstat_init_function_usage(inner, &mut usage);
+            let Some(function) = (*(*inner).flinfo).fn_addr else {
+                unreachable!("fmgr_info_cxt raises an error for an unknown function")
+            };
+            (function, inner)
+        });
+        let result = function(inner);
+        (*call).isnull = (*inner).isnull;
+        pgrx_extern_c_guard(|| {
+            pg_sys::pgstat_end_function_usage(&mut usage, true);
+            statistics::end_waits();
+        });
+        result
+    }
+}
+
+/// Returns a call of the function of this name, with the same arguments. Looks the function up once for each statement.
 ///
 /// # Safety
-/// The call is valid, and both functions return the same type. An error skips the Rust frames, so the caller owns nothing that needs a drop.
-pub unsafe fn call_sql(name: &CStr, call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    // SAFETY: the memory context of the function lives as long as the statement. The call has room for the arguments.
+/// The call is valid.
+unsafe fn copy_call(call: FunctionCallInfo, name: &CStr) -> FunctionCallInfo {
+    // SAFETY: the memory context of the function lives as long as the statement. The copy has room for the arguments.
     unsafe {
         let outer = (*call).flinfo;
         if (*outer).fn_extra.is_null() {
@@ -31,21 +88,12 @@ pub unsafe fn call_sql(name: &CStr, call: pg_sys::FunctionCallInfo) -> pg_sys::D
         let arguments = (*call).nargs as usize;
         let size = size_of::<pg_sys::FunctionCallInfoBaseData>()
             + arguments * size_of::<pg_sys::NullableDatum>();
-        let inner: pg_sys::FunctionCallInfo = pg_sys::palloc0(size).cast();
+        let inner: FunctionCallInfo = pg_sys::palloc0(size).cast();
         (*inner).flinfo = (*outer).fn_extra.cast();
         (*inner).fncollation = (*call).fncollation;
         (*inner).nargs = (*call).nargs;
         ptr::copy_nonoverlapping((*call).args.as_ptr(), (*inner).args.as_mut_ptr(), arguments);
-        let Some(function) = (*(*inner).flinfo).fn_addr else {
-            unreachable!("fmgr_info_cxt raises an error for an unknown function")
-        };
-        let mut usage = pg_sys::PgStat_FunctionCallUsage::default();
-        pg_sys::pgstat_init_function_usage(inner, &mut usage);
-        let result = function(inner);
-        pg_sys::pgstat_end_function_usage(&mut usage, true);
-        (*call).isnull = (*inner).isnull;
-        statistics::end_waits();
-        result
+        inner
     }
 }
 
@@ -61,7 +109,7 @@ fn sibling(function: pg_sys::Oid, name: &CStr) -> pg_sys::Oid {
             name.as_ptr().into(),
             pg_sys::buildoidvector(types, count).into(),
             pg_sys::get_func_namespace(function).into(),
-            pg_sys::Datum::null(),
+            Datum::null(),
         )
     }
 }

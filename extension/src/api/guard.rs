@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pgrx::prelude::*;
 
-use crate::base::Script;
+use crate::base::call::Call;
 use crate::base::spi::{Db, Statement, raise};
 
 const CURSOR: &CStr = c"inbox_commit_guard";
@@ -68,9 +68,9 @@ pub fn guard_commit(db: &Db) {
 
 /// `_inbox_guard_commit(is_taken)`
 #[pg_extern(sql = false)]
-fn inbox_guard_commit_6(is_taken: Option<bool>, call: pg_sys::FunctionCallInfo) -> Option<bool> {
+fn inbox_guard_commit_6(is_taken: Option<bool>, call: Call<'_>) -> Option<bool> {
     if is_taken == Some(true) {
-        guard_commit(&Db::of(Script::V6, call));
+        guard_commit(&Db::of(call));
     }
     HAS_CALLED_TAKE.store(true, Ordering::Relaxed);
     is_taken

@@ -3,8 +3,10 @@
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 use pgrx::prelude::*;
 
-use crate::base::spi::{Db, Statement, keeps_snapshot, value};
-use crate::base::{Fast, Script};
+use crate::base::Fast;
+use crate::base::call::Call;
+use crate::base::spi::{Db, Statement, keeps_snapshot};
+use crate::base::value::value;
 use crate::claims::store::{Sequenced, find_in_ring, processed_types};
 use crate::ordering::conditions::may_be_complete;
 use crate::ordering::declared::{Ordering, Sequence};
@@ -23,8 +25,8 @@ static FIND_BY_INSTANCE: Statement = Statement::new(
 
 /// `_inbox_is_stored(type, key)`
 #[pg_extern(sql = false)]
-fn inbox_is_stored_3(name: &str, id: &str, call: pg_sys::FunctionCallInfo) -> bool {
-    let db = Db::connect(call);
+fn inbox_is_stored_3(name: &str, id: &str, call: Call<'_>) -> bool {
+    let db = Db::of(call);
     match Records::open(&db) {
         Ok(records) => records.contains(name, id),
         Err(_) => db.execute(&FIND_BY_KEY, &[value(name), value(id)]).len() == 1,
@@ -33,12 +35,8 @@ fn inbox_is_stored_3(name: &str, id: &str, call: pg_sys::FunctionCallInfo) -> bo
 
 /// `_inbox_stores(instance, message_state)`
 #[pg_extern(sql = false)]
-fn inbox_stores_3(
-    instance: Option<i64>,
-    state: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> bool {
-    let db = Db::connect(call);
+fn inbox_stores_3(instance: Option<i64>, state: Option<&str>, call: Call<'_>) -> bool {
+    let db = Db::of(call);
     instance.is_some_and(|instance| match Records::open(&db) {
         Ok(records) => records.has_any(instance, state),
         Err(_) => {
@@ -51,18 +49,14 @@ fn inbox_stores_3(
 
 /// `_inbox_processed_types(instance, types)`
 #[pg_extern(sql = false)]
-fn inbox_processed_types_3(
-    instance: i64,
-    types: Array<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> Vec<String> {
-    processed_types(&Db::connect(call), instance, types.iter().flatten())
+fn inbox_processed_types_3(instance: i64, types: Array<&str>, call: Call<'_>) -> Vec<String> {
+    processed_types(&Db::of(call), instance, types.iter().flatten())
 }
 
 /// `_inbox_may_be_complete(instance, sequence)`
 #[pg_extern(sql = false)]
-fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: pg_sys::FunctionCallInfo) -> bool {
-    let db = Db::connect(call);
+fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: Call<'_>) -> bool {
+    let db = Db::of(call);
     let look_up = || -> Fast<bool> {
         let sequence = Sequence::read(&db, sequence)?;
         Ok(sequence.ordering != Ordering::Conditions
@@ -78,12 +72,8 @@ fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: pg_sys::Function
 
 /// `_inbox_fast_find(ring_name, keys)`. SQL knows what to do with an older snapshot.
 #[pg_extern(sql = false)]
-fn inbox_fast_find_5(
-    name: &str,
-    ids: Array<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> Option<Vec<String>> {
+fn inbox_fast_find_5(name: &str, ids: Array<&str>, call: Call<'_>) -> Option<Vec<String>> {
     let ids: Option<Vec<_>> = ids.iter().collect();
     let ids = ids.filter(|_| !keeps_snapshot())?;
-    find_in_ring(&Db::of(Script::V5, call), name, &ids).ok()
+    find_in_ring(&Db::of(call), name, &ids).ok()
 }

@@ -5,55 +5,51 @@ use std::ptr;
 use pgrx::fcinfo::pg_getarg;
 use pgrx::prelude::*;
 
-use super::forward::{CONVENTION, call_sql};
+use super::forward::forwarding_function;
 use super::{simple_key, valid_key, waits};
-use crate::base::spi::{Db, value};
-use crate::base::{Fast, Script, require};
+use crate::base::call::Call;
+use crate::base::spi::Db;
+use crate::base::value::value;
+use crate::base::{Fast, require};
 use crate::ordering::declared::Declaration;
 use crate::ordering::{Inbox, Message};
 use crate::statistics::{self, Counter, Kind};
 
 /// A message is claimed, and its handler must run.
-pub struct Admitted {
+struct Admitted {
     /// With arrival ordering, it needs none.
-    pub instance: Option<i64>,
+    instance: Option<i64>,
     /// Whether the instance has a READY message.
     released: bool,
 }
 
-/// `inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, position, wait)`
-#[unsafe(no_mangle)]
-#[pg_guard]
-extern "C-unwind" fn inbox_receive_6_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    // SAFETY: Postgres passes a valid call of this function.
-    unsafe { receive(Script::V6, call) }
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn pg_finfo_inbox_receive_6_wrapper() -> &'static pg_sys::Pg_finfo_record {
-    &CONVENTION
-}
+forwarding_function!("inbox_receive_6_wrapper", receive, c"_inbox_receive");
 
 /// # Safety
-/// The call is a valid one of `inbox_receive`.
-pub unsafe fn receive(script: Script, call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    // SAFETY: see above. The result is built after the connection to SPI has ended, which frees its memory.
-    unsafe {
-        let texts = [0, 1, 2].map(|argument| pg_getarg::<&str>(call, argument));
-        let (position, wait) = (pg_getarg::<i64>(call, 6), pg_getarg::<bool>(call, 7));
-        let admitted = require(wait == Some(true)).and_then(|()| {
-            let db = Db::of(script, call);
-            in_order(&db, texts, position).inspect_err(|_| waits::begin_for_receive(&db, texts))
-        });
-        match admitted {
-            Ok(admitted) => result_row(call, &admitted),
-            Err(_) => call_sql(c"_inbox_receive", call),
-        }
-    }
+/// The call is one of `inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, position, wait)`.
+unsafe fn receive(call: Call<'_>) -> Fast<pg_sys::Datum> {
+    let arguments = call.as_ptr();
+    // SAFETY: see above.
+    let (texts, position, wait) = unsafe {
+        let texts = [0, 1, 2].map(|argument| pg_getarg::<&str>(arguments, argument));
+        (
+            texts,
+            pg_getarg::<i64>(arguments, 6),
+            pg_getarg::<bool>(arguments, 7),
+        )
+    };
+    require(wait == Some(true))?;
+    let db = Db::of(call);
+    let admitted =
+        in_order(&db, texts, position).inspect_err(|_| waits::begin_for_receive(&db, texts))?;
+    // The end of the connection to SPI frees its memory, so the result is built after that.
+    drop(db);
+    // SAFETY: see above.
+    Ok(unsafe { result_row(arguments, &admitted) })
 }
 
 /// Receives a message if it arrives in order.
-pub fn in_order(
+fn in_order(
     db: &Db,
     [message_type, id, context]: [Option<&str>; 3],
     position: Option<i64>,
@@ -79,13 +75,13 @@ pub fn in_order(
 unsafe fn result_row(call: pg_sys::FunctionCallInfo, admitted: &Admitted) -> pg_sys::Datum {
     let values = [
         value("process"),
-        None,
+        value(None::<&str>),
         value(admitted.instance),
-        None,
+        value(None::<i64>),
         value(admitted.released),
     ];
-    let mut datums = values.map(|value| value.unwrap_or(pg_sys::Datum::null()));
-    let mut nulls = values.map(|value| value.is_none());
+    let mut datums = values.map(|value| value.datum());
+    let mut nulls = values.map(|value| value.is_null());
     // SAFETY: the result has these columns.
     unsafe {
         // In a FROM clause, Postgres has already looked the columns up.

@@ -1,104 +1,93 @@
 //! The symbols that only released scripts call, between the installation of this library and ALTER EXTENSION ... UPDATE.
+//!
+//! They have no fast path: each script has all its rules in SQL.
 
 use pgrx::PgSqlErrorCode;
 use pgrx::prelude::*;
 
-use super::claims::{For, claim, claim_batch, try_claim};
-use super::forward::CONVENTION;
-use super::receive::{in_order, receive};
-use crate::base::Script;
+use super::claims::{For, claim_batch_in_sql, counted_batch};
+use super::forward::forwarding_function;
+use crate::base::call::Call;
 use crate::base::spi::{Db, raise};
+use crate::base::{Fast, UseSql};
+use crate::claims::store::check_unique_keys;
 use crate::ordering::instances::Instances;
 use crate::statistics::inbox_count_6;
 
-#[unsafe(no_mangle)]
-#[pg_guard]
-extern "C-unwind" fn inbox_receive_5_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    // SAFETY: Postgres passes a valid call of `inbox_receive`.
-    unsafe { receive(Script::V5, call) }
+/// The SQL of 0.3.0 and 0.4.0 would grant every claim in a table without its unique key.
+fn checked(call: Call<'_>) -> Db {
+    let db = Db::of(call);
+    check_unique_keys(&db);
+    db
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn pg_finfo_inbox_receive_5_wrapper() -> &'static pg_sys::Pg_finfo_record {
-    &CONVENTION
+fn claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> bool {
+    owner.counted(name, owner.claim_in_sql(&checked(call), name, id))
 }
 
-/// `_inbox_count_many(kind, name, event, n)`
+fn try_claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> &'static str {
+    let db = checked(call);
+    owner.without_waiting(&db, name, || Some(owner.claim_in_sql(&db, name, id)))
+}
+
+fn receive(call: Call<'_>) -> Fast<pg_sys::Datum> {
+    checked(call);
+    Err(UseSql)
+}
+
+forwarding_function!("inbox_receive_4_wrapper", receive, c"_inbox_receive");
+forwarding_function!("inbox_receive_5_wrapper", receive, c"_inbox_receive");
+
+/// `_inbox_receive_in_order(type, key, context, place)`. After NULL, its caller does the work, and relies on the lock.
 #[pg_extern(sql = false)]
-fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
-    inbox_count_6(kind, name, event, number);
+fn inbox_receive_in_order_3(call: Call<'_>) -> Option<i64> {
+    let _ = Instances::lock_declarations(&checked(call));
+    None
 }
 
-#[pg_extern(sql = false)]
-fn inbox_claim_plain_4(
-    consumer: Option<&str>,
-    id: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> bool {
-    claim(&Db::of(Script::V4, call), For::Consumer, consumer, id)
+/// 0.3.0 and 0.4.0 have their own symbols for the claims of plain consumers.
+macro_rules! plain_claims {
+    ($claim:ident, $try_claim:ident, $claim_batch:ident) => {
+        #[pg_extern(sql = false)]
+        fn $claim(consumer: Option<&str>, id: Option<&str>, call: Call<'_>) -> bool {
+            claim(call, For::Consumer, consumer, id)
+        }
+
+        #[pg_extern(sql = false)]
+        fn $try_claim(consumer: Option<&str>, id: Option<&str>, call: Call<'_>) -> &'static str {
+            try_claim(call, For::Consumer, consumer, id)
+        }
+
+        #[pg_extern(sql = false)]
+        fn $claim_batch<'a>(
+            consumer: Option<&str>,
+            ids: Option<Array<'a, &'a str>>,
+            call: Call<'_>,
+        ) -> Vec<bool> {
+            counted_batch(consumer, claim_batch_in_sql(&checked(call), consumer, ids))
+        }
+    };
 }
 
-#[pg_extern(sql = false)]
-fn inbox_try_claim_plain_4(
-    consumer: Option<&str>,
-    id: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> &'static str {
-    try_claim(&Db::of(Script::V4, call), For::Consumer, consumer, id)
-}
-
-#[pg_extern(sql = false)]
-fn inbox_claim_batch_4(
-    consumer: Option<&str>,
-    ids: Option<Array<&str>>,
-    call: pg_sys::FunctionCallInfo,
-) -> Vec<bool> {
-    claim_batch(Script::V4, consumer, ids, call)
-}
-
-#[unsafe(no_mangle)]
-#[pg_guard]
-extern "C-unwind" fn inbox_receive_4_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    // SAFETY: Postgres passes a valid call of `inbox_receive`.
-    unsafe { receive(Script::V4, call) }
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn pg_finfo_inbox_receive_4_wrapper() -> &'static pg_sys::Pg_finfo_record {
-    &CONVENTION
-}
-
-#[pg_extern(sql = false)]
-fn inbox_claim_plain_3(
-    consumer: Option<&str>,
-    id: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> bool {
-    claim(&Db::of(Script::V3, call), For::Consumer, consumer, id)
-}
+plain_claims!(
+    inbox_claim_plain_3,
+    inbox_try_claim_plain_3,
+    inbox_claim_batch_3
+);
+plain_claims!(
+    inbox_claim_plain_4,
+    inbox_try_claim_plain_4,
+    inbox_claim_batch_4
+);
 
 #[pg_extern(sql = false)]
 fn inbox_claim_sequenced_3(
     message_type: Option<&str>,
     id: Option<&str>,
     instance: Option<i64>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) -> bool {
-    claim(
-        &Db::of(Script::V3, call),
-        For::Instance(instance),
-        message_type,
-        id,
-    )
-}
-
-#[pg_extern(sql = false)]
-fn inbox_try_claim_plain_3(
-    consumer: Option<&str>,
-    id: Option<&str>,
-    call: pg_sys::FunctionCallInfo,
-) -> &'static str {
-    try_claim(&Db::of(Script::V3, call), For::Consumer, consumer, id)
+    claim(call, For::Instance(instance), message_type, id)
 }
 
 #[pg_extern(sql = false)]
@@ -106,23 +95,9 @@ fn inbox_try_claim_sequenced_3(
     message_type: Option<&str>,
     id: Option<&str>,
     instance: Option<i64>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) -> &'static str {
-    try_claim(
-        &Db::of(Script::V3, call),
-        For::Instance(instance),
-        message_type,
-        id,
-    )
-}
-
-#[pg_extern(sql = false)]
-fn inbox_claim_batch_3(
-    consumer: Option<&str>,
-    ids: Option<Array<&str>>,
-    call: pg_sys::FunctionCallInfo,
-) -> Vec<bool> {
-    claim_batch(Script::V3, consumer, ids, call)
+    try_claim(call, For::Instance(instance), message_type, id)
 }
 
 /// `_inbox_count(kind, name, event)`
@@ -131,20 +106,10 @@ fn inbox_count_3(kind: &str, name: &str, event: &str) -> String {
     inbox_count_6(kind, name, event, 1)
 }
 
-/// `_inbox_receive_in_order(type, key, context, place)`. Its caller relies on the lock, even if this returns NULL.
+/// `_inbox_count_many(kind, name, event, n)`
 #[pg_extern(sql = false)]
-fn inbox_receive_in_order_3(
-    message_type: Option<&str>,
-    id: Option<&str>,
-    context: Option<&str>,
-    position: Option<i64>,
-    call: pg_sys::FunctionCallInfo,
-) -> Option<i64> {
-    let db = Db::of(Script::V3, call);
-    Instances::lock_declarations(&db).ok()?;
-    in_order(&db, [message_type, id, context], position)
-        .ok()?
-        .instance
+fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
+    inbox_count_6(kind, name, event, number);
 }
 
 /// The rules of 0.1.0 and 0.2.0 are in SQL now. A call raises an error, and the broker redelivers the message.

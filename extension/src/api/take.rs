@@ -4,14 +4,15 @@
 use pgrx::fcinfo::{pg_getarg, pg_getarg_datum};
 use pgrx::prelude::*;
 
-use super::forward::{CONVENTION, call_sql};
+use super::forward::forwarding_function;
 use super::guard::guard_commit;
 use super::payloads::{hex, inbox_no_payload_6};
 use super::{simple_key, valid_key, waits};
+use crate::base::call::Call;
 use crate::base::probe::{Key, Table};
 use crate::base::spi::Db;
 use crate::base::tables::{BY_KEY, PAUSED_CONSUMERS};
-use crate::base::{Fast, Script, require};
+use crate::base::{Fast, require};
 use crate::claims::store::NewClaim;
 use crate::ordering::declared::{Declaration, has_former_name, is_sequence};
 use crate::ordering::instances::Instances;
@@ -63,52 +64,45 @@ impl Payload {
     }
 }
 
-/// `inbox_take(consumer, id, context, payload, type, position, message_key, headers, payload_text)`
-#[unsafe(no_mangle)]
-#[pg_guard]
-extern "C-unwind" fn inbox_take_6_wrapper(call: pg_sys::FunctionCallInfo) -> pg_sys::Datum {
-    // SAFETY: Postgres passes a valid call of this function.
-    unsafe {
-        let omitted = inbox_no_payload_6();
-        let delivery = Delivery {
-            consumer: pg_getarg(call, 0),
-            id: pg_getarg(call, 1),
-            context: pg_getarg(call, 2),
-            label: pg_getarg(call, 4),
-            position: pg_getarg(call, 5),
-            payloads: [
-                Payload::of(call, 3, &omitted),
-                Payload::of(call, 8, hex(&omitted).as_bytes()),
-            ],
-        };
-        let is_taken = delivery.try_take(&Db::of(Script::V6, call));
-        if is_taken {
-            true.into()
-        } else {
-            call_sql(c"_inbox_take_message", call)
-        }
-    }
-}
+forwarding_function!("inbox_take_6_wrapper", take, c"_inbox_take_message");
 
-#[unsafe(no_mangle)]
-extern "C" fn pg_finfo_inbox_take_6_wrapper() -> &'static pg_sys::Pg_finfo_record {
-    &CONVENTION
+/// # Safety
+/// The call is one of `inbox_take(consumer, id, context, payload, type, position, message_key, headers, payload_text)`.
+unsafe fn take(call: Call<'_>) -> Fast<pg_sys::Datum> {
+    let (arguments, omitted) = (call.as_ptr(), inbox_no_payload_6());
+    // SAFETY: see above.
+    let delivery = unsafe {
+        Delivery {
+            consumer: pg_getarg(arguments, 0),
+            id: pg_getarg(arguments, 1),
+            context: pg_getarg(arguments, 2),
+            label: pg_getarg(arguments, 4),
+            position: pg_getarg(arguments, 5),
+            payloads: [
+                Payload::of(arguments, 3, &omitted),
+                Payload::of(arguments, 8, hex(&omitted).as_bytes()),
+            ],
+        }
+    };
+    let db = Db::of(call);
+    delivery.claim(&db).or_else(|_| {
+        let Delivery {
+            consumer,
+            id,
+            context,
+            label,
+            ..
+        } = delivery;
+        waits::begin_for_take(&db, [consumer, id, context], label);
+        delivery
+            .take_head(&db)
+            .inspect(|()| statistics::end_waits())
+    })?;
+    guard_commit(&db);
+    Ok(true.into())
 }
 
 impl Delivery<'_> {
-    /// Returns false if SQL must decide.
-    fn try_take(&self, db: &Db) -> bool {
-        if self.claim(db).is_err() {
-            waits::begin_for_take(db, [self.consumer, self.id, self.context], self.label);
-            if self.take_head(db).is_err() {
-                return false;
-            }
-            statistics::end_waits();
-        }
-        guard_commit(db);
-        true
-    }
-
     /// A stored message needs no payload, but SQL compares two.
     fn take_head(&self, db: &Db) -> Fast<()> {
         let (consumer, id) = simple_key(self.consumer, self.id)?;

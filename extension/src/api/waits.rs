@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use pgrx::prelude::*;
 
 use super::valid_key;
+use crate::base::Fast;
+use crate::base::call::Call;
 use crate::base::spi::Db;
-use crate::base::{Fast, Script};
 use crate::ordering::Inbox;
 use crate::ordering::declared::{Declaration, Sequence};
 use crate::ordering::waits::Forecast;
@@ -81,9 +82,9 @@ fn inbox_begin_waits_6(
     types: Option<Array<&str>>,
     ids: Option<Array<&str>>,
     contexts: Option<Array<&str>>,
-    call: pg_sys::FunctionCallInfo,
+    call: Call<'_>,
 ) {
-    let db = Db::of(Script::V6, call);
+    let db = Db::of(call);
     if_counting(&db, |inbox| {
         let sequence = sequence.map(|name| Sequence::read(&db, name)).transpose()?;
         let mut contexts = contexts.iter().flat_map(Array::iter);

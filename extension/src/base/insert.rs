@@ -8,8 +8,9 @@ use std::ptr;
 use pgrx::pg_sys;
 
 use super::probe::Table;
-use super::spi::{Db, Value, value};
+use super::spi::Db;
 use super::tables::Shape;
+use super::value::{Value, raise_mismatch, value};
 use super::{Fast, require};
 
 const LOCK: pg_sys::LOCKMODE = pg_sys::RowExclusiveLock as pg_sys::LOCKMODE;
@@ -51,16 +52,15 @@ impl Inserter {
     ///
     /// Nobody else can insert the key while `is_wanted` runs. If it returns false, nobody has to wait for this transaction.
     pub fn insert(&self, key: [&str; 2], others: &[Value], is_wanted: impl Fn() -> bool) -> bool {
-        // SAFETY: the values have the types of the columns. As soon as the row has an entry in the index, others who want the key
+        let values = key.map(value).into_iter().chain(others.iter().copied());
+        self.check(values.clone());
+        // SAFETY: the values fit the columns. As soon as the row has an entry in the index, others who want the key
         // wait for the token. If another row was faster, this one is deleted before that.
         unsafe {
             pg_sys::ExecStoreAllNullTuple(self.row);
-            let values = key.into_iter().map(value).chain(others.iter().copied());
             for (column, value) in values.enumerate() {
-                if let Some(value) = value {
-                    *(*self.row).tts_values.add(column) = value;
-                    *(*self.row).tts_isnull.add(column) = false;
-                }
+                *(*self.row).tts_values.add(column) = value.datum();
+                *(*self.row).tts_isnull.add(column) = value.is_null();
             }
             let transaction = pg_sys::GetCurrentTransactionId();
             let token = pg_sys::SpeculativeInsertionLockAcquire(transaction);
@@ -77,6 +77,24 @@ impl Inserter {
             pg_sys::table_tuple_complete_speculative(self.target.table, self.row, token, is_new);
             pg_sys::SpeculativeInsertionLockRelease(transaction);
             is_new
+        }
+    }
+
+    /// Raises an error unless the values have the types of the first columns, and fill all that are NOT NULL.
+    fn check(&self, values: impl Iterator<Item = Value> + Clone) {
+        let shape = self.target.layout.shape;
+        let mut columns = shape.columns.iter();
+        let has_types = values
+            .clone()
+            .all(|value| columns.next().is_some_and(|it| it.1 == value.kind()));
+        let filled = values.take_while(|value| !value.is_null()).count();
+        if !has_types
+            || shape
+                .claims
+                .as_ref()
+                .is_none_or(|it| filled <= it.time_column)
+        {
+            raise_mismatch(&shape.name.to_string_lossy());
         }
     }
 

@@ -1,5 +1,6 @@
 //! Access to Postgres: statements, and tables without a statement.
 
+pub mod call;
 pub mod insert;
 pub mod nowait;
 pub mod probe;
@@ -7,6 +8,7 @@ mod session;
 pub mod shape;
 pub mod spi;
 pub mod tables;
+pub mod value;
 
 /// The fast path does not apply. It has made no claim, and the SQL function must do the work.
 pub struct UseSql;
@@ -17,13 +19,4 @@ pub type Fast<T> = Result<T, UseSql>;
 /// Leaves the call to SQL unless the condition holds.
 pub fn require(condition: bool) -> Fast<()> {
     condition.then_some(()).ok_or(UseSql)
-}
-
-/// The version of the calling script: 0.3.0 to 0.6.0. The number at the end of a symbol tells it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Script {
-    V3,
-    V4,
-    V5,
-    V6,
 }

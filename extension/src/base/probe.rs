@@ -9,12 +9,13 @@ use std::ffi::CStr;
 use std::ptr;
 use std::rc::Rc;
 
-use pgrx::{FromDatum, IntoDatum, pg_sys};
+use pgrx::{FromDatum, pg_sys};
 
 use super::Fast;
 use super::shape::{Layout, relation_changes, validate};
 use super::spi::{Db, keeps_snapshot};
 use super::tables::{BY_KEY, Shape};
+use super::value::{SqlType, raise_mismatch, value};
 
 const LOCK: pg_sys::LOCKMODE = pg_sys::AccessShareLock as pg_sys::LOCKMODE;
 const KEEP_LOCK: pg_sys::LOCKMODE = pg_sys::NoLock as pg_sys::LOCKMODE;
@@ -238,16 +239,20 @@ impl Table {
         mut visit: impl FnMut(&Row) -> bool,
     ) {
         let index = self.index(index);
-        // SAFETY: the index begins with the columns of the shape, whose types the key has. Keys, snapshot and slot
+        // SAFETY: each value is checked against its column of the index. Keys, snapshot and slot
         // outlive the scan.
         unsafe {
             let mut scan_keys = [pg_sys::ScanKeyData::default(); N];
-            for (column, value) in key.into_iter().enumerate() {
-                let (equal, datum) = match value {
-                    Key::Text(text) => (pg_sys::F_TEXTEQ, text.into_datum()),
-                    Key::Bigint(number) => (pg_sys::F_INT8EQ, number.into_datum()),
-                    Key::Bytes(bytes) => (pg_sys::F_BYTEAEQ, bytes.into_datum()),
+            let columns = (*(*index).rd_index).indnkeyatts as usize;
+            for (column, part) in key.into_iter().enumerate() {
+                let (equal, value) = match part {
+                    Key::Text(text) => (pg_sys::F_TEXTEQ, value(text)),
+                    Key::Bigint(number) => (pg_sys::F_INT8EQ, value(number)),
+                    Key::Bytes(bytes) => (pg_sys::F_BYTEAEQ, value(bytes)),
                 };
+                if column >= columns || *(*index).rd_opcintype.add(column) != value.kind() {
+                    raise_mismatch(&self.layout.shape.name.to_string_lossy());
+                }
                 pg_sys::ScanKeyEntryInitialize(
                     &mut scan_keys[column],
                     0,
@@ -256,7 +261,7 @@ impl Table {
                     pg_sys::InvalidOid,
                     *(*index).rd_indcollation.add(column),
                     equal.into(),
-                    datum.unwrap_or(pg_sys::Datum::from(0_usize)),
+                    value.datum(),
                 );
             }
             let slot = pg_sys::table_slot_create(self.table, ptr::null_mut());
@@ -303,11 +308,13 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// Returns the value of a column of the shape; `None` for NULL, and if the calling script has no such column.
-    pub fn get<T: FromDatum + IntoDatum>(&self, column: &CStr) -> Option<T> {
-        let column = self.layout.column(column)?;
+    /// Returns the value of a column of the shape; `None` for NULL.
+    pub fn get<'row, T: SqlType<'row> + FromDatum>(&'row self, name: &CStr) -> Option<T> {
+        let Some(column) = self.layout.column(name, T::OID) else {
+            raise_mismatch(&name.to_string_lossy())
+        };
         let mut is_null = false;
-        // SAFETY: the slot holds a row of the table, and the column has the type that the shape names.
+        // SAFETY: the slot holds a row of the table, and the column has the type of `T`.
         unsafe {
             let value = pg_sys::slot_getattr(self.slot, column.into(), &mut is_null);
             T::from_datum(value, is_null)

@@ -14,13 +14,14 @@ use pgrx::{PgRelation, PgSqlErrorCode};
 
 use super::spi::{Db, keeps_snapshot, raise};
 use super::tables::{BY_KEY, Claims, INSTANCES, Shape};
-use super::{Fast, Script, UseSql, require};
+use super::{Fast, UseSql, require};
 
 /// Where a valid table has the parts of its shape.
 pub struct Layout {
     pub table: Oid,
-    /// The expected columns that the calling script has.
-    columns: Vec<(&'static CStr, AttrNumber)>,
+    pub shape: &'static Shape,
+    /// In the order of the shape.
+    columns: Vec<AttrNumber>,
     /// In the order of the shape.
     pub indexes: Vec<Oid>,
     /// An index was built over updated rows, and lacks the versions that an older snapshot sees.
@@ -30,15 +31,18 @@ pub struct Layout {
 }
 
 impl Layout {
-    pub fn column(&self, name: &CStr) -> Option<AttrNumber> {
-        self.columns.iter().find(|it| it.0 == name).map(|it| it.1)
+    /// Returns the number of a column, if the shape has it with this type.
+    pub fn column(&self, name: &CStr, kind: Oid) -> Option<AttrNumber> {
+        let mut columns = self.shape.columns.iter().zip(&self.columns);
+        let (_, number) = columns.find(|(it, _)| it.1 == kind && it.0 == name)?;
+        Some(*number)
     }
 }
 
 /// The result of a validation. A table without a layout is not valid.
 #[derive(Clone)]
 struct Verdict {
-    key: (*const Shape, Oid, Script),
+    key: (*const Shape, Oid),
     table: Oid,
     layout: Option<Rc<Layout>>,
 }
@@ -68,7 +72,7 @@ pub fn register() {
 
 /// Locks a table with `lock`, and returns its layout. Raises an error for a claim table without its unique key.
 pub fn validate(db: &Db, shape: &'static Shape, lock: impl Fn(Oid) -> bool) -> Fast<Rc<Layout>> {
-    let key = (ptr::from_ref(shape), db.schema(), db.script());
+    let key = (ptr::from_ref(shape), db.schema());
     let known = || VERDICTS.with_borrow(|all| all.iter().find(|it| it.key == key).cloned());
     let table = known().map_or_else(|| find(db, shape), |verdict| verdict.table);
     require(table != pg_sys::InvalidOid && lock(table))?;
@@ -96,7 +100,7 @@ fn find(db: &Db, shape: &Shape) -> Oid {
     unsafe { pg_sys::get_relname_relid(shape.name.as_ptr(), db.schema()) }
 }
 
-fn inspect(db: &Db, shape: &Shape, id: Oid) -> Option<Layout> {
+fn inspect(db: &Db, shape: &'static Shape, id: Oid) -> Option<Layout> {
     // SAFETY: the table exists and is locked.
     let table = unsafe { PgRelation::open(id) };
     // SAFETY: each relation has its row of pg_class.
@@ -115,15 +119,8 @@ fn inspect(db: &Db, shape: &Shape, id: Oid) -> Option<Layout> {
         raise_missing_key(shape);
     }
 
-    let expected = shape
-        .columns
-        .iter()
-        .filter(|(.., since)| *since <= db.script());
-    let columns = expected.map(|&(name, kind, _)| {
-        Some((
-            name,
-            column_number(id, name).filter(|number| has_type(&table, *number, kind))?,
-        ))
+    let columns = shape.columns.iter().map(|&(name, kind)| {
+        column_number(id, name).filter(|number| has_type(&table, *number, kind))
     });
     let columns: Vec<_> = columns.collect::<Option<_>>()?;
     let used = keys.iter().map(|key| {
@@ -138,12 +135,13 @@ fn inspect(db: &Db, shape: &Shape, id: Oid) -> Option<Layout> {
             && columns
                 .iter()
                 .zip(1..)
-                .all(|(column, place)| column.1 == place)
+                .all(|(column, place)| *column == place)
             && has_original_columns(&table, shape, claims)
             && has_original_constraints(db, &table, claims)
     });
     Some(Layout {
         table: id,
+        shape,
         columns,
         indexes: used.iter().map(|index| index.id).collect(),
         needs_new_snapshot: used.iter().any(|index| index.needs_new_snapshot),

@@ -8,14 +8,16 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char};
+use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::pg_sys::{self, BuiltinOid};
-use pgrx::{FromDatum, IntoDatum, PgLogLevel, PgSqlErrorCode, function_name};
+use pgrx::{FromDatum, PgLogLevel, PgSqlErrorCode, function_name};
 
-use super::Script;
+use super::call::Call;
 use super::session::with_setting;
+use super::value::{SqlType, Value, raise_mismatch};
 
 /// A statement with the types of its parameters. It must be a `static`, because its address
 /// identifies its plan.
@@ -42,14 +44,14 @@ impl Statement {
             cursor_options: pg_sys::CURSOR_OPT_NO_SCROLL | pg_sys::CURSOR_OPT_HOLD,
         }
     }
-}
 
-/// The value of a parameter; `None` is NULL.
-pub type Value = Option<pg_sys::Datum>;
-
-/// Turns a value into one for a parameter.
-pub fn value<T: IntoDatum>(value: T) -> Value {
-    value.into_datum()
+    /// Raises an error unless there is a value of the right type for each parameter.
+    fn check(&self, values: &[Value]) {
+        let expected = self.parameters.iter().map(|it| pg_sys::Oid::from(*it));
+        if !values.iter().map(Value::kind).eq(expected) {
+            raise_mismatch(self.sql);
+        }
+    }
 }
 
 type Plan = NonNull<pg_sys::_SPI_plan>;
@@ -62,23 +64,13 @@ thread_local! {
 /// The database, for one function call.
 pub struct Db {
     schema: pg_sys::Oid,
-    script: Script,
     uses_spi: Cell<bool>,
 }
 
 impl Db {
-    /// Connects for a function that is the same in all scripts.
-    pub fn connect(call: pg_sys::FunctionCallInfo) -> Self {
-        Self::of(Script::V3, call)
-    }
-
-    /// Connects for a function that follows the rules of this script.
-    pub fn of(script: Script, call: pg_sys::FunctionCallInfo) -> Self {
-        // SAFETY: Postgres passes a valid call with its function.
-        let schema = unsafe { pg_sys::get_func_namespace((*(*call).flinfo).fn_oid) };
+    pub fn of(call: Call<'_>) -> Self {
         Self {
-            schema,
-            script,
+            schema: call.schema(),
             uses_spi: Cell::new(false),
         }
     }
@@ -96,23 +88,17 @@ impl Db {
         self.schema
     }
 
-    pub fn script(&self) -> Script {
-        self.script
-    }
-
     /// Runs a statement. At READ COMMITTED, it sees all that is committed.
-    pub fn execute(&self, statement: &'static Statement, values: &[Value]) -> Rows {
+    pub fn execute(&self, statement: &'static Statement, values: &[Value]) -> Rows<'_> {
+        statement.check(values);
         self.use_spi();
         let plan = self.plan(statement);
-        let mut datums: Vec<_> = values
-            .iter()
-            .map(|value| value.unwrap_or(pg_sys::Datum::from(0_usize)))
-            .collect();
+        let mut datums: Vec<_> = values.iter().map(Value::datum).collect();
         let nulls: Vec<_> = values
             .iter()
-            .map(|value| if value.is_some() { b' ' } else { b'n' } as c_char)
+            .map(|value| if value.is_null() { b'n' } else { b' ' } as c_char)
             .collect();
-        // SAFETY: the plan is kept, and the arrays have one element for each parameter. SPI sets
+        // SAFETY: the plan is kept, and the arrays have a value of the right type for each parameter. SPI sets
         // its globals for this statement.
         let run = || unsafe {
             let status = pg_sys::SPI_execute_plan(
@@ -126,6 +112,7 @@ impl Db {
             Rows {
                 table: NonNull::new(pg_sys::SPI_tuptable),
                 count: pg_sys::SPI_processed as usize,
+                db: PhantomData,
             }
         };
         // Any execution may plan the statement again. A plan for a small table must not keep reading all of it while it grows.
@@ -134,6 +121,7 @@ impl Db {
 
     /// Opens a cursor for a query without parameters. Unlike DECLARE, this does not plan the query again.
     pub fn open_cursor(&self, name: &CStr, query: &'static Statement) {
+        query.check(&[]);
         self.use_spi();
         let plan = self.plan(query).as_ptr();
         // SAFETY: the plan is kept. The cursor belongs to the transaction, and outlives the connection to SPI.
@@ -188,22 +176,32 @@ impl Drop for Db {
 }
 
 /// The rows that a statement has returned. Dropping them frees their memory.
-pub struct Rows {
+pub struct Rows<'db> {
     table: Option<NonNull<pg_sys::SPITupleTable>>,
     count: usize,
+    /// The end of the connection to SPI would free them, too.
+    db: PhantomData<&'db Db>,
 }
 
-impl Rows {
+impl Rows<'_> {
     /// Returns the number of rows that were returned, or changed if the statement returns none.
     pub fn len(&self) -> usize {
         self.count
     }
 
     /// Returns a value, by its row and column from 0; `None` for NULL and if there is no such row.
-    pub fn get<T: FromDatum + IntoDatum>(&self, row: usize, column: usize) -> Option<T> {
+    pub fn get<'row, T: SqlType<'row> + FromDatum>(
+        &'row self,
+        row: usize,
+        column: usize,
+    ) -> Option<T> {
         let table = self.table.filter(|_| row < self.count)?;
-        // SAFETY: the table has `count` rows, and SPI_getbinval checks the column.
+        // SAFETY: the table has `count` rows, and the type is checked. A column that does not exist has no type.
         unsafe {
+            let kind = pg_sys::SPI_gettypeid(table.as_ref().tupdesc, column as i32 + 1);
+            if kind != T::OID && pg_sys::getBaseType(kind) != T::OID {
+                raise_mismatch("the result of a statement");
+            }
             let mut is_null = false;
             let datum = pg_sys::SPI_getbinval(
                 *table.as_ref().vals.add(row),
@@ -216,11 +214,11 @@ impl Rows {
     }
 }
 
-impl Drop for Rows {
+impl Drop for Rows<'_> {
     fn drop(&mut self) {
         // After an error, Postgres frees the table, and this call would only cause a warning.
         if let Some(table) = self.table.filter(|_| !std::thread::panicking()) {
-            // SAFETY: nothing refers to the table any more, because `get` returns owned values.
+            // SAFETY: nothing refers to the table any more, because the results of `get` borrow from `self`.
             unsafe { pg_sys::SPI_freetuptable(table.as_ptr()) };
         }
     }

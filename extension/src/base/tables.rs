@@ -7,13 +7,11 @@ use pgrx::pg_sys::{
     TEXTOID, TIMESTAMPTZOID, UUIDOID,
 };
 
-use super::Script::{self, V3, V4, V5, V6};
-
 /// An expected table. It must be a `static`, because its address identifies it.
 pub struct Shape {
     pub name: &'static CStr,
-    /// Name, type, and the first script that has the column.
-    pub columns: &'static [(&'static CStr, Oid, Script)],
+    /// Name and type.
+    pub columns: &'static [(&'static CStr, Oid)],
     /// The leading columns of each index. The name of an index does not matter.
     pub indexes: &'static [&'static [&'static CStr]],
     pub claims: Option<Claims>,
@@ -35,23 +33,16 @@ pub const BY_CONTEXT: usize = 1;
 /// The second index of [`MESSAGE_TYPES`].
 pub const BY_SEQUENCE: usize = 1;
 
-pub static SETTINGS: Shape = Shape {
-    name: c"inbox_setting",
-    columns: &[(c"name", TEXTOID, V4), (c"value", TEXTOID, V4)],
-    indexes: &[&[c"name"]],
-    claims: None,
-};
-
 pub static SEQUENCES: Shape = Shape {
     name: c"sequence_type",
     columns: &[
-        (c"name", TEXTOID, V3),
-        (c"retention", INTERVALOID, V3),
-        (c"ordering", TEXTOID, V3),
-        (c"recording_until", TIMESTAMPTZOID, V3),
-        (c"required_types", TEXTARRAYOID, V3),
-        (c"options", TEXTARRAYOID, V5),
-        (c"was_stream", BOOLOID, V5),
+        (c"name", TEXTOID),
+        (c"retention", INTERVALOID),
+        (c"ordering", TEXTOID),
+        (c"recording_until", TIMESTAMPTZOID),
+        (c"required_types", TEXTARRAYOID),
+        (c"options", TEXTARRAYOID),
+        (c"was_stream", BOOLOID),
     ],
     indexes: &[&[c"name"]],
     claims: None,
@@ -60,9 +51,9 @@ pub static SEQUENCES: Shape = Shape {
 pub static MESSAGE_TYPES: Shape = Shape {
     name: c"sequence_message_type",
     columns: &[
-        (c"message_type", TEXTOID, V3),
-        (c"sequence_name", TEXTOID, V3),
-        (c"predecessors", TEXTARRAYOID, V3),
+        (c"message_type", TEXTOID),
+        (c"sequence_name", TEXTOID),
+        (c"predecessors", TEXTARRAYOID),
     ],
     indexes: &[&[c"message_type"], &[c"sequence_name"]],
     claims: None,
@@ -71,9 +62,9 @@ pub static MESSAGE_TYPES: Shape = Shape {
 pub static FORMER_TYPES: Shape = Shape {
     name: c"sequence_former_type",
     columns: &[
-        (c"sequence_name", TEXTOID, V5),
-        (c"message_type", TEXTOID, V5),
-        (c"for_all_types", BOOLOID, V5),
+        (c"sequence_name", TEXTOID),
+        (c"message_type", TEXTOID),
+        (c"for_all_types", BOOLOID),
     ],
     indexes: &[&[c"sequence_name", c"message_type"]],
     claims: None,
@@ -81,7 +72,7 @@ pub static FORMER_TYPES: Shape = Shape {
 
 pub static PAUSED_CONSUMERS: Shape = Shape {
     name: c"inbox_paused_consumer",
-    columns: &[(c"consumer", TEXTOID, V6)],
+    columns: &[(c"consumer", TEXTOID)],
     indexes: &[&[c"consumer"]],
     claims: None,
 };
@@ -89,11 +80,11 @@ pub static PAUSED_CONSUMERS: Shape = Shape {
 pub static INSTANCES: Shape = Shape {
     name: c"sequence_instance",
     columns: &[
-        (c"id", INT8OID, V3),
-        (c"name", TEXTOID, V3),
-        (c"context_id", TEXTOID, V3),
-        (c"state", TEXTOID, V3),
-        (c"next_position", INT8OID, V3),
+        (c"id", INT8OID),
+        (c"name", TEXTOID),
+        (c"context_id", TEXTOID),
+        (c"state", TEXTOID),
+        (c"next_position", INT8OID),
     ],
     indexes: &[&[c"id"], &[c"name", c"context_id"]],
     claims: None,
@@ -102,10 +93,10 @@ pub static INSTANCES: Shape = Shape {
 pub static MESSAGES: Shape = Shape {
     name: c"sequenced_message",
     columns: &[
-        (c"message_type", TEXTOID, V3),
-        (c"idempotence_id", TEXTOID, V3),
-        (c"sequence_instance_id", INT8OID, V3),
-        (c"state", TEXTOID, V3),
+        (c"message_type", TEXTOID),
+        (c"idempotence_id", TEXTOID),
+        (c"sequence_instance_id", INT8OID),
+        (c"state", TEXTOID),
     ],
     indexes: &[
         &[c"message_type", c"idempotence_id"],
@@ -117,12 +108,12 @@ pub static MESSAGES: Shape = Shape {
 pub static INSTANCE_CLAIMS: Shape = Shape {
     name: c"sequential_inbox_idempotence",
     columns: &[
-        (c"message_type", TEXTOID, V3),
-        (c"idempotence_id", TEXTOID, V3),
-        (c"sequence_instance_id", INT8OID, V3),
-        (c"created_at", TIMESTAMPTZOID, V3),
-        (c"processed_at", TIMESTAMPTZOID, V3),
-        (c"attempts", INT4OID, V3),
+        (c"message_type", TEXTOID),
+        (c"idempotence_id", TEXTOID),
+        (c"sequence_instance_id", INT8OID),
+        (c"created_at", TIMESTAMPTZOID),
+        (c"processed_at", TIMESTAMPTZOID),
+        (c"attempts", INT4OID),
     ],
     indexes: &[
         &[c"message_type", c"idempotence_id"],
@@ -137,10 +128,10 @@ pub static INSTANCE_CLAIMS: Shape = Shape {
 pub static RING: Shape = Shape {
     name: c"inbox_claim_ring",
     columns: &[
-        (c"generation", INT8OID, V3),
-        (c"sealed_at", TIMESTAMPTZOID, V3),
-        (c"salt", UUIDOID, V4),
-        (c"runs", INT8ARRAYOID, V4),
+        (c"generation", INT8OID),
+        (c"sealed_at", TIMESTAMPTZOID),
+        (c"salt", UUIDOID),
+        (c"runs", INT8ARRAYOID),
     ],
     indexes: &[&[c"generation"]],
     claims: None,
@@ -156,12 +147,12 @@ const fn ring_claims(name: &'static CStr) -> Shape {
     Shape {
         name,
         columns: &[
-            (c"consumer", TEXTOID, V3),
-            (c"message_id", TEXTOID, V3),
-            (c"claimed_at", TIMESTAMPTZOID, V3),
-            (c"attributes", JSONBOID, V3),
-            (c"processed_at", TIMESTAMPTZOID, V3),
-            (c"attempts", INT4OID, V3),
+            (c"consumer", TEXTOID),
+            (c"message_id", TEXTOID),
+            (c"claimed_at", TIMESTAMPTZOID),
+            (c"attributes", JSONBOID),
+            (c"processed_at", TIMESTAMPTZOID),
+            (c"attempts", INT4OID),
         ],
         indexes: &[&[c"consumer", c"message_id"]],
         claims: Some(Claims {
@@ -183,7 +174,7 @@ pub static RUNS: [Shape; 20] = [
 const fn run(name: &'static CStr) -> Shape {
     Shape {
         name,
-        columns: &[(c"page", INT8OID, V4), (c"hashes", BYTEAOID, V4)],
+        columns: &[(c"page", INT8OID), (c"hashes", BYTEAOID)],
         indexes: &[&[c"page"]],
         claims: None,
     }
@@ -191,14 +182,14 @@ const fn run(name: &'static CStr) -> Shape {
 
 pub static RETURNED: Shape = Shape {
     name: c"inbox_claim_returned",
-    columns: &[(c"hash", BYTEAOID, V4), (c"generation", INT8OID, V4)],
+    columns: &[(c"hash", BYTEAOID), (c"generation", INT8OID)],
     indexes: &[&[c"hash"]],
     claims: None,
 };
 
 pub static FILTER: Shape = Shape {
     name: c"_inbox_filter",
-    columns: &[(c"page", BYTEAOID, V4)],
+    columns: &[(c"page", BYTEAOID)],
     indexes: &[],
     claims: None,
 };

@@ -3,10 +3,11 @@
 use pgrx::datum::clock_timestamp;
 
 use super::ring::Ring;
-use super::store::{Home, Sequenced, stream_name};
+use super::store::{Home, stream_name};
 use crate::base::insert::Inserter;
-use crate::base::spi::{Db, value};
+use crate::base::spi::Db;
 use crate::base::tables::INSTANCE_CLAIMS;
+use crate::base::value::value;
 use crate::base::{Fast, UseSql, require};
 
 /// A message that has no sealed or packed claim. This transaction holds the gate of the ring, so none can appear.
@@ -70,21 +71,13 @@ impl<'a> NewClaim<'a> {
     /// transaction would wait for. The caller has locked the instance, so its foreign key needs no check.
     pub fn insert(&self, instance: Option<i64>, is_wanted: impl Fn() -> bool) -> Fast<()> {
         let Self { db, name, id, .. } = *self;
-        let Some((ring, ring_name)) = self.ring.as_ref().filter(|_| self.home.is_of_stream())
-        else {
+        let Some((ring, ring_name)) = self.ring.as_ref().filter(|_| self.home == Home::Ring) else {
             let (instance, now) = (instance.ok_or(UseSql)?, value(clock_timestamp()));
             let claims = Inserter::open(db, &INSTANCE_CLAIMS)?;
             return require(claims.insert([name, id], &[value(instance), now, now], is_wanted));
         };
         // A delivery without a context takes both names. So it either has committed by now, or it will wait for this claim.
         let is_plain = || self.may_be_plain && ring.is_current(name, id);
-        let second = match instance.filter(|_| self.home == Home::Both) {
-            Some(instance) => Some((Sequenced::open(db)?, instance)),
-            None => None,
-        };
-        require(ring.insert_new(ring_name, &[id], || !is_plain() && is_wanted()) == 1)?;
-        require(second.is_none_or(|(claims, instance)| {
-            claims.claim(name, id, instance, Some(clock_timestamp()))
-        }))
+        require(ring.insert_new(ring_name, &[id], || !is_plain() && is_wanted()) == 1)
     }
 }

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, OnceCell};
 
+use pgrx::datum::{TimestampWithTimeZone, clock_timestamp};
 use pgrx::pg_sys::BuiltinOid::{TEXTARRAYOID, TEXTOID};
 use pgrx::{Uuid, pg_sys};
 
@@ -10,8 +11,9 @@ use super::filter::Filter;
 use super::packed::Packed;
 use crate::base::insert::Inserter;
 use crate::base::probe::{Key, Row, Table};
-use crate::base::spi::{Db, Rows, Statement, value};
+use crate::base::spi::{Db, Rows, Statement};
 use crate::base::tables::{BY_KEY, RING, RING_CLAIMS};
+use crate::base::value::value;
 use crate::base::{Fast, UseSql};
 
 macro_rules! for_each_table {
@@ -64,12 +66,11 @@ impl<'a> Ring<'a> {
     /// one.
     pub fn enter(db: &'a Db) -> Fast<Self> {
         let ring = Table::lock(db, &RING, pg_sys::RowShareLock)?;
-        // While a dump is restored, there are two rows. The newest one counts. 0.3.0 has no packed claims.
+        // While a dump is restored, there are two rows. The newest one counts.
         let newest = ring.read_last(|row| {
             let runs = row.get::<Vec<i64>>(c"runs");
             let packed = runs.and_then(|runs| Some((runs, row.get::<Uuid>(c"salt")?)));
-            // A time is a number of microseconds.
-            let rotated_at = row.get::<i64>(c"sealed_at")?;
+            let rotated_at = row.get::<TimestampWithTimeZone>(c"sealed_at")?.into();
             Some((row.get::<i64>(c"generation")?, rotated_at, packed))
         });
         let (generation, rotated_at, packed) = newest.ok_or(UseSql)?;
@@ -175,11 +176,8 @@ impl<'a> Ring<'a> {
                 return 0;
             }
         }
-        let claim = |id: &&&str| {
-            // SAFETY: reads the clock.
-            let claimed_at = unsafe { pg_sys::GetCurrentTimestamp() };
-            table.insert([consumer, id], &[value(claimed_at)], &is_wanted)
-        };
+        let claim =
+            |id: &&&str| table.insert([consumer, id], &[value(clock_timestamp())], &is_wanted);
         let inserted = message_ids.iter().take_while(claim).count();
         WAS_DUPLICATE.set(inserted < message_ids.len());
         inserted
@@ -193,7 +191,7 @@ impl<'a> Ring<'a> {
 
     /// Inserts many claims in the given order, and returns the message ids of those that were not
     /// there yet.
-    pub fn insert_many(&self, consumer: &str, message_ids: &[&str]) -> Rows {
+    pub fn insert_many(&self, consumer: &str, message_ids: &[&str]) -> Rows<'a> {
         let values = [value(consumer), value(message_ids.to_vec())];
         self.db.execute(&INSERT_MANY[self.current], &values)
     }

@@ -2,25 +2,25 @@
 
 use std::collections::HashSet;
 
-use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID, TIMESTAMPTZOID};
+use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 use pgrx::prelude::*;
 
 pub use super::new::NewClaim;
 use super::ring::Ring;
+use crate::base::Fast;
 use crate::base::probe::{Key, Row, Table};
-use crate::base::spi::{Db, Statement, value};
-use crate::base::tables::{BY_INSTANCE, BY_KEY, INSTANCE_CLAIMS};
-use crate::base::{Fast, Script};
-use crate::settings::claim_retention;
+use crate::base::spi::{Db, Statement};
+use crate::base::tables::{BY_INSTANCE, BY_KEY, INSTANCE_CLAIMS, RING_CLAIMS};
+use crate::base::value::value;
 use crate::statistics::{Kind, Wait};
 
 /// Keeps a message type apart from a plain consumer of the same name in the ring.
 const STREAM_PREFIX: char = '\u{1}';
 
 static INSERT: Statement = Statement::new(
-    "INSERT INTO {s}sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, processed_at) \
-     VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING",
-    &[TEXTOID, TEXTOID, INT8OID, TIMESTAMPTZOID],
+    "INSERT INTO {s}sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id) \
+     VALUES ($1, $2, $3) ON CONFLICT DO NOTHING",
+    &[TEXTOID, TEXTOID, INT8OID],
 );
 
 /// Whether a name could collide with that of a stream.
@@ -30,6 +30,13 @@ pub fn is_reserved(name: &str) -> bool {
 
 pub(super) fn stream_name(message_type: &str) -> String {
     format!("{STREAM_PREFIX}{message_type}")
+}
+
+/// Raises an error if a claim table has lost its unique key. Skips a table that somebody has locked.
+pub fn check_unique_keys(db: &Db) {
+    for shape in RING_CLAIMS.iter().chain([&INSTANCE_CLAIMS]) {
+        let _ = Table::open_briefly(db, shape);
+    }
 }
 
 /// Claims a message for a plain consumer. Returns false for a duplicate.
@@ -92,23 +99,6 @@ pub enum Home {
     /// The same, but the ring may have older ones, from an earlier declaration as a stream.
     InstanceAfterRing,
     Ring,
-    /// In the ring, and with their instance, because they must outlive the ring. Only 0.5.0 has this.
-    Both,
-}
-
-impl Home {
-    pub fn of_position_sequence(db: &Db, has_final_type: bool, retention: Interval) -> Fast<Self> {
-        Ok(match db.script() {
-            Script::V3 => Self::Instance,
-            _ if has_final_type => Self::InstanceAfterRing,
-            Script::V5 if retention > claim_retention(db)? => Self::Both,
-            _ => Self::Ring,
-        })
-    }
-
-    pub fn is_of_stream(self) -> bool {
-        matches!(self, Self::Ring | Self::Both)
-    }
 }
 
 /// The claims of sequenced messages.
@@ -136,19 +126,8 @@ impl<'a> Sequenced<'a> {
     }
 
     /// Claims a message whose home is its instance. Waits while another transaction has it. Returns false for a duplicate.
-    pub fn claim(
-        &self,
-        message_type: &str,
-        id: &str,
-        instance: i64,
-        processed_at: Option<TimestampWithTimeZone>,
-    ) -> bool {
-        let values = [
-            value(message_type),
-            value(id),
-            value(instance),
-            value(processed_at),
-        ];
+    pub fn claim(&self, message_type: &str, id: &str, instance: i64) -> bool {
+        let values = [value(message_type), value(id), value(instance)];
         self.db.execute(&INSERT, &values).len() == 1
     }
 }
@@ -166,7 +145,7 @@ impl<'a> Arbiter<'a> {
     }
 
     pub fn of_sequence(db: &'a Db, is_stream: bool) -> Fast<Self> {
-        if is_stream && db.script() > Script::V3 {
+        if is_stream {
             Ring::enter(db).map(Self::Stream)
         } else {
             Sequenced::open(db).map(Self::Instance)

@@ -33,9 +33,7 @@ pub(super) fn receive(
         None => {
             require(predecessors.is_empty())?;
             let _wait = inbox.wait_for_context(sequence, message);
-            inbox
-                .instances
-                .create(sequence, message.context, None, Home::Instance)?
+            inbox.instances.create(sequence, message.context, None)?
         }
     };
     claim.insert(Some(instance), || !inbox.stores(message))?;

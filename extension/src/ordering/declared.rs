@@ -10,7 +10,7 @@ use pgrx::prelude::*;
 use crate::base::probe::{Key, PageVersion, Row, Table};
 use crate::base::spi::Db;
 use crate::base::tables::{BY_KEY, BY_SEQUENCE, FORMER_TYPES, MESSAGE_TYPES, SEQUENCES};
-use crate::base::{Fast, Script, UseSql, require};
+use crate::base::{Fast, UseSql, require};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Ordering {
@@ -41,7 +41,7 @@ impl Sequence {
     }
 
     fn of_row(row: &Row) -> Option<Self> {
-        let options: Vec<String> = row.get(c"options").unwrap_or_default();
+        let options: Vec<String> = row.get(c"options")?;
         Some(Self {
             name: row.get(c"name")?,
             ordering: match row.get::<String>(c"ordering")?.as_str() {
@@ -198,7 +198,7 @@ impl Declaration {
         let (name, predecessors) = listed.unwrap_or_else(|| (message_type.to_owned(), Vec::new()));
         let sequence = Sequence::read(db, &name)?;
         let is_untyped = sequence.is_untyped(db)?;
-        require(is_listed || is_untyped && db.script() >= Script::V5)?;
+        require(is_listed || is_untyped)?;
         Ok(Self {
             sequence,
             predecessors,

@@ -5,10 +5,10 @@ use pgrx::pg_sys::BuiltinOid::{BOOLOID, INT8OID, INTERVALOID, TEXTOID};
 
 use super::declared::Sequence;
 use crate::base::probe::{Key, Row, Table};
-use crate::base::spi::{Db, Statement, value};
+use crate::base::spi::{Db, Statement};
 use crate::base::tables::{BY_CONTEXT, BY_KEY, INSTANCES};
-use crate::base::{Fast, Script, UseSql, require};
-use crate::claims::store::Home;
+use crate::base::value::value;
+use crate::base::{Fast, UseSql, require};
 
 static CREATE_INSTANCE: Statement = Statement::new(
     "INSERT INTO {s}sequence_instance (name, context_id, retain_until, next_position) \
@@ -33,11 +33,6 @@ static STEP_BACK: Statement = Statement::new(
 );
 static RELEASE_SUCCESSORS: Statement =
     Statement::new("SELECT {s}_inbox_message_has_passed($1)", &[INT8OID]);
-/// The same for the script of 0.3.0.
-static RELEASE_SUCCESSORS_3: Statement = Statement::new(
-    "SELECT {s}_inbox_release_successors(i) FROM {s}sequence_instance i WHERE i.id = $1",
-    &[INT8OID],
-);
 
 /// Returns the name of an instance's sequence.
 pub fn sequence_of(db: &Db, instance: i64) -> Fast<String> {
@@ -87,14 +82,13 @@ impl<'a> Instances<'a> {
         sequence: &Sequence,
         context: &str,
         next_position: Option<i64>,
-        home: Home,
     ) -> Fast<i64> {
         let values = [
             value(sequence.name.as_str()),
             value(context),
             value(sequence.retention),
             value(next_position),
-            value(home.is_of_stream()),
+            value(sequence.is_stream()),
         ];
         self.db
             .execute(&CREATE_INSTANCE, &values)
@@ -116,10 +110,6 @@ impl<'a> Instances<'a> {
 
     /// Lets SQL release waiting messages, or close the instance.
     pub fn release_successors(&self, instance: i64) {
-        let release = match self.db.script() {
-            Script::V3 => &RELEASE_SUCCESSORS_3,
-            _ => &RELEASE_SUCCESSORS,
-        };
-        self.db.execute(release, &[value(instance)]);
+        self.db.execute(&RELEASE_SUCCESSORS, &[value(instance)]);
     }
 }

@@ -20,7 +20,11 @@ pub(super) fn receive(
     } = *message;
     let sequence = &declared.sequence;
     let final_types = &sequence.required_types;
-    let home = Home::of_position_sequence(inbox.db, !final_types.is_empty(), sequence.retention)?;
+    let home = if sequence.is_stream() {
+        Home::Ring
+    } else {
+        Home::InstanceAfterRing
+    };
     let claim = inbox.new_claim(home, message)?;
     // A duplicate must neither create nor lock an instance.
     require(!claim.is_in_current_table())?;
@@ -36,9 +40,7 @@ pub(super) fn receive(
         None => {
             require(position == Some(FIRST))?;
             let _wait = inbox.wait_for_context(sequence, message);
-            inbox
-                .instances
-                .create(sequence, context, Some(FIRST + 1), home)?
+            inbox.instances.create(sequence, context, Some(FIRST + 1))?
         }
     };
     require(is_free(instance))

@@ -4,8 +4,9 @@ use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 
 use crate::base::Fast;
 use crate::base::probe::{Key, Table};
-use crate::base::spi::{Db, Statement, value};
+use crate::base::spi::{Db, Statement};
 use crate::base::tables::{BY_INSTANCE, BY_KEY, MESSAGES};
+use crate::base::value::value;
 
 static RESOLVE_FAILURE: Statement = Statement::new(
     "SELECT {s}_inbox_resolve_failure($1, $2, $3)",
