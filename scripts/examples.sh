@@ -14,6 +14,6 @@ PATH=$PATH:/usr/sbin
 need_command nats-server nats-server
 need_command pgbouncer pgbouncer
 install_python_libraries
-build_typescript
+scripts/sdk/node.sh build
 build_java
 exec cargo test "${other_crates[@]}" --test conformance -- "$@"

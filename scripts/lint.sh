@@ -35,10 +35,8 @@ scripts)
     "$venv/bin/ruff" check --quiet --no-cache examples scripts tests
     "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
     build_java
-    build_typescript
-    oxlint=$target/lint/node_modules/.bin/oxlint
-    [ -x "$oxlint" ] || npm install --silent --no-audit --no-fund --prefix "$target/lint" oxlint@1.98.0
-    "$oxlint" --deny-warnings examples console tests
+    scripts/sdk/node.sh lint
+    oxlint examples console tests
     ;;
 *) fail "expected format, clippy, doc or scripts, not '${1:-}'" ;;
 esac

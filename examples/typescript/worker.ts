@@ -1,9 +1,11 @@
 import pg from "pg";
-import { Consumer } from "./consumer.js";
+import { Consumer } from "sequential-inbox";
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
 const billing = new Consumer(pool, "billing", async (db, message) => {
-  await db.query("INSERT INTO ledger (message_id, context) VALUES ($1, $2)", [message.id, message.context]);
+  if (message.payloadText == null) return; // a tombstone
+  const values = [message.id, message.context, Buffer.from(message.payloadText)];
+  await db.query("INSERT INTO ledger (message_id, context, payload) VALUES ($1, $2, $3)", values);
 });
 
 for (const id of ["evt-1", "evt-2", "evt-1"]) { // your broker: acknowledge each message when process() resolves

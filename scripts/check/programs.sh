@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the unchanged example programs of versions 0.3.0 and 0.5.0. Each must write the expected ledger.
+# Runs the unchanged example programs of versions 0.3.0, 0.5.0 and 0.6.0. Each must write the expected ledger.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -10,6 +10,7 @@
 
 cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0
 install_python_libraries
+scripts/sdk/node.sh build
 inbox_sql=$PWD/client/inbox.sql
 log=$EXAMPLES_BUILD/program.log
 database=programs_$$
@@ -69,6 +70,26 @@ check_0_5() {
     say "ok 0.5.0 $1"
 }
 
+# check_0_6 NAME INSTALL COMMAND…: the same for the workers that users have copied. They must end at SIGTERM.
+check_0_6() {
+    create_database
+    on_database "$database" --output=/dev/null --command='CREATE SCHEMA inbox; SET search_path = inbox' "$2" \
+        --command='RESET search_path' --file=../0.5.0/setup.sql --command='ALTER TABLE ledger ADD CHECK (entry > 1)'
+    DATABASE_URL=postgres:///$database timeout --foreground 120 "${@:3}" &>"$log" &
+    running=$!
+    until [ "$(value 'SELECT count(*) >= 2 FROM ledger')" = t ]; do
+        kill -0 "$running" 2>/dev/null || fail "$1 has ended: $(tail -n 20 "$log")"
+        value "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE next_attempt_at > now() AND state = 'FAILED'
+               AND EXISTS (SELECT FROM inbox.inbox_messages HAVING count(*) = 2)"
+        sleep 0.2
+    done
+    kill "$running"
+    wait "$running" || fail "$1 has failed at SIGTERM: $(tail -n 20 "$log")"
+    value 'SELECT message_id, context FROM ledger ORDER BY entry' | diff <(printf '%s|order-4711\n' evt-1 evt-2) -
+    clean_up
+    say "ok 0.6.0 $1"
+}
+
 cd tests/programs/0.3.0
 check_0_3 rust "$target/debug/program-for-0-3-0" stream.csv "host=$PGHOST port=$PGPORT user=inbox_example dbname=$database"
 check_0_3 python "$venv/bin/python" python/consumer.py stream.csv
@@ -77,4 +98,9 @@ cd ../0.5.0
 for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
     check_0_5 "rust, ${install##*[ /]}" "$install" "$target/debug/program-for-0-5-0"
     check_0_5 "python, ${install##*[ /]}" "$install" "$venv/bin/python" -B python/run.py
+done
+
+cd ../0.6.0
+for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+    check_0_6 "node, ${install##*[ /]}" "$install" node "$EXAMPLES_BUILD/typescript/0.6.0/worker.js"
 done

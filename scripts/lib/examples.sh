@@ -17,16 +17,13 @@ install_python_libraries() {
     cp "$wanted" "$venv/"
 }
 
-# Checks the types too.
-build_typescript() (
+# oxlint FOLDER…: lints TypeScript and JavaScript.
+oxlint() {
+    local program=$target/lint/node_modules/.bin/oxlint
     need_npm
-    mkdir -p "$EXAMPLES_BUILD/typescript"
-    cp examples/typescript/{consumer.ts,worker.ts,package.json,tsconfig.json} "$drivers/driver.ts" "$EXAMPLES_BUILD/typescript"
-    cd "$EXAMPLES_BUILD/typescript" || exit
-    cmp -s package.json installed.json || npm install --loglevel=error --no-audit --no-fund
-    cp package.json installed.json
-    node_modules/.bin/tsc
-)
+    [ -x "$program" ] || npm install --silent --no-audit --no-fund --prefix "$target/lint" oxlint@1.98.0
+    "$program" --deny-warnings "$@"
+}
 
 # Warnings are errors, except those about optional jars that Debian's manifests name.
 build_java() {

@@ -1,39 +1,113 @@
-// Drives consumer.ts with the line protocol that ../README.md describes. The build puts both in one folder.
+// Drives sdk/node with the line protocol that ../README.md describes.
 
 import { createInterface } from "node:readline";
 import pg from "pg";
-import { Consumer, Permanent, Postpone, type Message } from "./consumer.js";
+import { Consumer, install, Permanent, Postpone, type Message, type Policy } from "sequential-inbox";
 
 const HOUR_MS = 3_600_000;
 
 const pool = new pg.Pool();
+const schema = process.env.INBOX_SCHEMA;
+const timeoutMs = process.env.INBOX_TIMEOUT ? Number(process.env.INBOX_TIMEOUT) * 1000 : undefined;
+const stalled: (() => void)[] = [];
+let kept: pg.PoolClient;
 
-async function handle(name: string, db: pg.PoolClient, m: Message): Promise<void> {
-  const [id, context, type] = [m.id, m.context, m.type].map((it) => it?.replaceAll("\0", "\ufffd"));
+async function effect(db: pg.PoolClient, name: string, m: Message): Promise<string> {
   const payload = typeof m.payloadText === "string" ? Buffer.from(m.payloadText) : m.payload;
-  const values = [name, id, context, payload, type, m.position, m.headers, m.messageKey];
-  const fault: string = (await db.query("SELECT effect($1, $2, $3, $4, $5, $6, $7, $8)", values)).rows[0].effect;
-  if (fault === "swallow") await db.query("SELECT 1 / 0").catch(() => {});
-  if (fault === "commit" || fault === "rollback") await db.query(fault);
-  if (fault === "abort") await Promise.reject();
-  if (fault === "permanent") throw new Permanent("the handler refused");
-  if (fault === "postpone") throw new Postpone(HOUR_MS);
-  if (fault === "crash") process.kill(process.pid, "SIGKILL");
-  // Node's own errors have a code too, which is no SQLSTATE.
-  if (fault === "raise") throw Object.assign(new Error(`the handler failed € ${payload} \0`), { code: "ECONNRESET" });
-  if (fault === "idle") {
-    const ended = new Promise<void>((resolve) => db.once("end", resolve));
-    await db.query("SET LOCAL idle_in_transaction_session_timeout = 1");
-    await ended;
+  const values = [name, m.id, m.context, payload, m.type, m.position, m.headers, m.messageKey, m.attempts];
+  return (await db.query("SELECT effect($1, $2, $3, $4, $5, $6, $7, $8, $9)", values)).rows[0].effect;
+}
+
+function chargeCard(): never {
+  throw new Error("the card was not charged", { cause: new Error("the root cause") });
+}
+
+function wrap(cause: unknown): never {
+  throw new Error("the ORM has failed", { cause });
+}
+
+async function* lazy(): AsyncGenerator<void> {
+  yield;
+}
+
+async function handle(name: string, db: pg.PoolClient, m: Message, signal: AbortSignal): Promise<unknown> {
+  const previous = kept;
+  kept = db;
+  const again = (): Promise<string> => effect(db, name, m);
+  switch (await again()) {
+    case "raise": {
+      // Node's own errors have a code too, which is no SQLSTATE.
+      throw Object.assign(new Error(`the handler failed € ${m.payloadText ?? m.payload} \0`), { code: "EPIPE" });
+    }
+    case "caused": return chargeCard();
+    case "panic": throw Object.create(null); // it cannot even be converted to a string
+    case "swallow": return db.query("SELECT 1 / 0").catch(() => {});
+    case "commit": return db.query("COMMIT");
+    case "rollback": return db.query("ROLLBACK");
+    case "abort": return Promise.reject();
+    case "crash": return process.kill(process.pid, "SIGKILL");
+    case "idle": return loseConnection(db);
+    case "permanent": throw new Permanent("the handler refused");
+    case "postpone":
+    case "postpone_number": throw new Postpone(HOUR_MS);
+    case "postpone_forever": throw new Postpone(Infinity);
+    case "postpone_negative": throw new Postpone(-1000);
+    case "postpone_text": throw new Postpone("soon" as never);
+    case "wrapped_permanent": return wrap(new Permanent("the handler refused"));
+    case "wrapped_postpone": return wrap(new Postpone(HOUR_MS));
+    case "wrapped_deadlock": return db.query("SELECT deadlock()").catch(wrap);
+    case "pass_on": return consumer(`other.${name}`).put(m);
+    case "stall": return stall(again, signal);
+    case "late": return effect(previous, name, m).catch(() => {});
+    case "parallel": return failBesideBranches(again);
+    case "lazy": return lazy();
+    default: return undefined;
   }
 }
 
-const consumers: Record<string, Consumer> = {};
-const consumer = (name: string): Consumer => (consumers[name] ??= new Consumer(pool, name, handle.bind(null, name)));
+async function loseConnection(db: pg.PoolClient): Promise<void> {
+  const ended = new Promise<void>((resolve) => db.once("end", resolve));
+  await db.query("SET LOCAL idle_in_transaction_session_timeout = 1");
+  await ended;
+}
 
-const commands: Record<string, (name: string, m: Message) => Promise<unknown>> = {
+async function stall(write: () => Promise<unknown>, signal: AbortSignal): Promise<void> {
+  signal.addEventListener("abort", () => console.warn("the handler was cancelled"));
+  await new Promise<void>((resolve) => stalled.push(resolve));
+  await write().finally(() => console.warn("the handler has ended"));
+}
+
+async function failBesideBranches(write: () => Promise<unknown>): Promise<never> {
+  const branch = async (hasWritten: (result: unknown) => void): Promise<void> => {
+    try {
+      for (;;) hasWritten(await write());
+    } catch {
+      console.warn("a branch has ended");
+    }
+  };
+  await Promise.all([new Promise(branch), new Promise(branch)]);
+  throw new Error("one of three branches has failed");
+}
+
+const consumers = new Map<string, Consumer>();
+
+function replaceConsumer(name: string, policy: Partial<Policy> = {}): Consumer {
+  const created = new Consumer(pool, name, handle.bind(null, name), { schema, timeoutMs, ...policy });
+  consumers.set(name, created);
+  return created;
+}
+
+const consumer = (name: string): Consumer => consumers.get(name) ?? replaceConsumer(name);
+const withSurrogates = (text?: string | null): string | null => text?.replaceAll("?", "\ud800") ?? null;
+
+/** Each resolves to the outcome, if it has one. */
+const commands: Record<string, (name: string, m: Message) => Promise<string | void>> = {
   deliver: (name, m) => consumer(name).process(m),
   deliver_text: (name, m) => consumer(name).process({ ...m, payload: undefined, payloadText: String(m.payload) }),
+  deliver_surrogate: (name, m) => consumer(name).process({ ...m, id: withSurrogates(m.id), context: withSurrogates(m.context) }),
+  deliver_number: (name, m) => consumer(name).process({ ...m, id: Number(m.id), context: m.context && BigInt(m.context) }),
+  deliver_object: (name, m) => consumer(name).process({ ...m, payload: undefined, payloadText: { path: "C:\\new" } as never }),
+  deliver_lazy: async (name, m) => new Consumer(pool, name, lazy as never, { schema }).process(m),
   put: (name, m) => consumer(name).put(m),
   async drain(name) {
     for (let due; (due = await consumer(name).poll(10)).length > 0; ) {
@@ -41,11 +115,13 @@ const commands: Record<string, (name: string, m: Message) => Promise<unknown>> =
     }
   },
   async work(name) {
-    const policy = { maxAttempts: 5, backoffMs: HOUR_MS, leaseMs: 5000 };
-    void new Consumer(pool, name, handle.bind(null, name), policy).work(3).then(() => process.exit());
+    // Node logs an unhandled rejection, and exits with status 1.
+    void replaceConsumer(name, { maxAttempts: 5, backoffMs: HOUR_MS, leaseMs: 5000 }).work(3).then(() => process.exit());
   },
-  autocommit: (name, m) => pool.query("SELECT inbox.inbox_take($1, $2, NULL, NULL)", [name, m.id]),
-  migrate: (_, m) => pool.query(String(m.payload)),
+  release: async () => stalled.splice(0).forEach((resolve) => resolve()),
+  late: async (name, m) => void (await effect(kept, name, m)),
+  autocommit: async (name, m) => void (await pool.query("SELECT inbox.inbox_take($1, $2, NULL, NULL)", [name, m.id])),
+  install: () => install(pool, { schema }),
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
@@ -53,6 +129,11 @@ for await (const line of createInterface({ input: process.stdin })) {
   const fields = words.map((it) => (it === "-" ? null : Buffer.from(it, "hex")));
   const [name, id, context, , type, position, headers] = fields.map((it) => it && it.toString());
   const message = { id, context, payload: fields[3], type, position, headers: JSON.parse(headers ?? "null"), messageKey: fields[7] };
-  console.log(await commands[command](name ?? "", message).then(() => "ok", (error) => `error ${JSON.stringify(String(error))}`));
+  try {
+    const outcome = await commands[command](name ?? "", message);
+    console.log(outcome ? `ok ${outcome}` : "ok");
+  } catch (error) {
+    console.log(`error ${JSON.stringify(String(error))}`);
+  }
 }
 await pool.end();

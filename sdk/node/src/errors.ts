@@ -1,0 +1,90 @@
+// What a handler can throw, and how it is read. JavaScript can throw any value.
+
+import { inspect, types } from "node:util";
+
+/** Throw it in a handler to dead-letter the message at once. */
+export class Permanent extends Error {
+  override name = "Permanent";
+}
+
+/** Throw it in a handler to get the message again after the delay. That uses no attempt, and its context waits. */
+export class Postpone extends Error {
+  override name = "Postpone";
+  readonly delayMs: number;
+
+  constructor(delayMs: number) {
+    if (typeof delayMs !== "number" || Number.isNaN(delayMs)) throw wrongType("the delay", "milliseconds", delayMs);
+    super(`postponed for ${delayMs} ms`);
+    this.delayMs = delayMs;
+  }
+}
+
+/** Names only the type of the value, which could be a payload. */
+export function wrongType(name: string, expected: string, value: unknown): TypeError {
+  const found = typeof value === "number" ? value : Object.prototype.toString.call(value).slice(8, -1);
+  return new TypeError(`${name} must be ${expected}, not ${found}`);
+}
+
+/** Returns the outermost Permanent or Postpone. ORMs wrap them. */
+export function decisionOf(error: unknown): Permanent | Postpone | undefined {
+  return chainOf(error).find((it) => it instanceof Permanent || it instanceof Postpone);
+}
+
+/** Returns the outermost SQLSTATE, but 25P02 only if the error that aborted the transaction is missing. */
+export function sqlstateOf(error: unknown): string | undefined {
+  const codes = chainOf(error).flatMap((it) => {
+    const code = property(it, "code");
+    if (typeof code !== "string") return [];
+    // Other errors have codes of five characters too, such as EPIPE. Only those from the server have a severity.
+    const isSqlstate = /^\d[0-9A-Z]{4}$/.test(code) || (/^[0-9A-Z]{5}$/.test(code) && property(it, "severity"));
+    return isSqlstate ? [code] : [];
+  });
+  return codes.find((it) => it !== "25P02") ?? codes[0];
+}
+
+/** Names an error without its text, which can quote the payload. */
+export function kindOf(error: unknown): string {
+  const name = isError(error) ? property(error, "name") : undefined;
+  return sqlstateOf(error) ?? (typeof name === "string" ? name : typeof error);
+}
+
+/** Returns the text and the stack trace of an error and its causes. Their other properties can hold credentials. */
+export function describe(error: unknown): string {
+  return chainOf(error).map(describeOne).join("\nCaused by: ");
+}
+
+function describeOne(error: unknown): string {
+  try {
+    if (!isError(error)) return typeof error === "string" ? error : inspect(error, { depth: 0 });
+    // The first line of the stack misses later changes of the name and the message.
+    return [String(error), ...(error.stack?.match(/^ +at .*/gm) ?? [])].join("\n");
+  } catch {
+    return "an error that cannot be printed";
+  }
+}
+
+const MAX_CHAIN = 1000; // a getter can make up causes for ever
+
+/** Returns the error, its causes and the members of an AggregateError, outermost first and each only once. */
+function chainOf(error: unknown): unknown[] {
+  const chain = new Set([error]);
+  for (const link of chain) {
+    const members = property(link, "errors");
+    for (const next of [property(link, "cause"), ...(Array.isArray(members) ? members : [])]) {
+      if (next !== undefined && next !== null && chain.size < MAX_CHAIN) chain.add(next);
+    }
+  }
+  return [...chain];
+}
+
+function property(value: unknown, name: string): unknown {
+  try {
+    return (value as Record<string, unknown> | undefined)?.[name];
+  } catch {
+    return undefined; // the failure must be recorded even if a getter throws
+  }
+}
+
+function isError(value: unknown): value is Error {
+  return types.isNativeError(value) || value instanceof Error;
+}

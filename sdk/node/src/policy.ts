@@ -1,0 +1,38 @@
+import { wrongType } from "./errors.js";
+import { MAX_INTERVAL_MS, MAX_TIMER_MS } from "./time.js";
+
+export interface Policy {
+  /** A message is dead-lettered after this many failures. The default is 10. */
+  maxAttempts: number;
+  /** The wait after the first failure, which doubles with each further one. The default is 10 seconds. */
+  backoffMs: number;
+  /** A polled message comes back this long after a crash. The default is 30 seconds. */
+  leaseMs: number;
+  /** A handler that runs longer has failed: its signal is aborted, and its transaction ends. The default is no limit. */
+  timeoutMs?: number | undefined;
+}
+
+/** Adds the defaults. A wrong value is refused now, because the inbox would refuse it only at the first failure. */
+export function checkedPolicy(given: Partial<Policy>): Policy {
+  const { maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
+  checkCount("maxAttempts", maxAttempts, 2 ** 31 - 1);
+  checkRange("backoffMs", backoffMs, 0, MAX_INTERVAL_MS);
+  checkRange("leaseMs", leaseMs, 1, MAX_INTERVAL_MS);
+  if (timeoutMs !== undefined) checkRange("timeoutMs", timeoutMs, 1, MAX_TIMER_MS);
+  return { maxAttempts, backoffMs, leaseMs, timeoutMs };
+}
+
+export function checkCount(name: string, value: number, max: number): void {
+  checkRange(name, value, 1, max);
+  if (!Number.isInteger(value)) throw wrongType(name, "an integer", value);
+}
+
+export function checkName(name: string, value: string): void {
+  if (typeof value !== "string") throw wrongType(name, "a string", value);
+  if (value === "") throw new RangeError(`${name} must not be empty`);
+}
+
+function checkRange(name: string, value: number, min: number, max: number): void {
+  if (typeof value !== "number") throw wrongType(name, "a number", value);
+  if (!(value >= min && value <= max)) throw new RangeError(`${name} must be from ${min} to ${max}, not ${value}`);
+}

@@ -1,0 +1,27 @@
+// PostgreSQL refuses NUL and lone surrogates in text and jsonb.
+
+const INVALID = /[\0\p{Surrogate}]/gu; // oxlint-disable-line no-control-regex
+
+/** Returns an id, context or type as it is stored. Invalid ones are written in hex, so that they stay different. */
+export function storedKey(text: string): string {
+  return text.search(INVALID) < 0 ? text : `\\x${bytesOf(text).toString("hex")}`;
+}
+
+export function replaceInvalid(text: string): string {
+  return text.replace(INVALID, "\ufffd");
+}
+
+export function escapeNonAscii(text: string): string {
+  return text.replace(/[^ -~\n]/gu, (it) => `\\u{${it.codePointAt(0)?.toString(16)}}`);
+}
+
+/** UTF-8, except that a lone surrogate keeps its three bytes. Buffer.from() would replace it. */
+export function bytesOf(text: string): Buffer {
+  const parts = text.split(/(\p{Surrogate})/u); // the surrogates are at the odd indexes
+  return Buffer.concat(parts.map((part, index) => (index % 2 === 0 ? Buffer.from(part) : surrogateBytes(part))));
+}
+
+function surrogateBytes(surrogate: string): Buffer {
+  const unit = surrogate.charCodeAt(0);
+  return Buffer.from([0xe0 | (unit >> 12), 0x80 | ((unit >> 6) & 0x3f), 0x80 | (unit & 0x3f)]);
+}

@@ -1,0 +1,77 @@
+// The installed package. This file and those it imports have what the conformance suite cannot express.
+
+import assert from "node:assert/strict";
+import { spawn, type ChildProcessWithoutNullStreams } from "node:child_process";
+import { once } from "node:events";
+import { readdirSync } from "node:fs";
+import { createRequire } from "node:module";
+import { test } from "node:test";
+import { Consumer, Permanent, type Handler, type Policy } from "sequential-inbox";
+import "./connection.js";
+import { book, drain, ledger, pool, until } from "./support.js";
+import "./values.js";
+
+function node(...args: string[]): ChildProcessWithoutNullStreams {
+  return spawn(process.execPath, args, { timeout: 120_000, killSignal: "SIGKILL" });
+}
+
+test("a duplicate, a failure and an early message", async () => {
+  await pool.query("SELECT inbox.inbox_declare_sequence('orders', ordering => 'position')");
+  const orders = new Consumer(pool, "orders", async (db, message) => {
+    await book(db, message);
+    if (message.id === "first" && message.attempts === 0) throw new Error("not yet");
+  }, { backoffMs: 0 });
+  const [first, second] = ["first", "second"].map((id, index) => ({ id, context: "order", position: index + 1 }));
+  assert.equal(await orders.process(second), "not_taken");
+  assert.equal(await orders.process(first), "retry");
+  assert.deepEqual(await ledger(), []);
+  await drain(orders);
+  assert.equal(await orders.process(first), "not_taken");
+  assert.deepEqual(await ledger(), ["first", "second"]);
+});
+
+test("CommonJS gets the same classes, and the package has both licences", () => {
+  assert.equal(createRequire(import.meta.url)("sequential-inbox").Permanent, Permanent);
+  const files = readdirSync("node_modules/sequential-inbox").sort();
+  assert.deepEqual(files, ["LICENSE-APACHE", "LICENSE-MIT", "README.md", "dist", "package.json"]);
+});
+
+test("the types of 0.6.0 still fit", async () => {
+  const policy: Policy = { maxAttempts: 1, backoffMs: 1, leaseMs: 1000 };
+  const wrap = (handle: Handler): Handler => (db, message) => handle(db, message);
+  assert.equal(await new Consumer(pool, "billing", wrap(book), policy).process({ id: "m" }), "processed");
+});
+
+for (const [name, program, ids] of [
+  ["the program of the README", "readme.js", ["evt-1"]],
+  ["the program of 0.6.0 with only its import changed", "worker-0.6.0.js", ["evt-1", "evt-2"]],
+] as const) {
+  test(name, async (t) => {
+    await pool.query("ALTER TABLE ledger ADD CONSTRAINT fails_once CHECK (entry > 1)");
+    t.after(() => pool.query("ALTER TABLE ledger DROP CONSTRAINT fails_once"));
+    const worker = node(program);
+    t.after(() => worker.kill("SIGKILL"));
+    const exit = once(worker, "exit");
+    await until("(SELECT is_called FROM ledger_entry_seq)"); // a query of the inbox could deadlock with install()
+    await until("EXISTS (SELECT FROM inbox.inbox_messages WHERE attempts = 1)");
+    await pool.query("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'");
+    await until("NOT EXISTS (SELECT FROM inbox.inbox_messages)");
+    worker.kill("SIGTERM");
+    assert.deepEqual([await exit, await ledger()], [[0, null], ids]);
+  });
+}
+
+test("Ctrl-C after SIGTERM ends the process", async () => {
+  const child = node("-e", "require('sequential-inbox').stopOnSignal(); setInterval(() => {}, 1000); console.log()");
+  await once(child.stdout, "data");
+  child.kill("SIGTERM");
+  await once(child.stderr, "data");
+  child.kill("SIGINT");
+  assert.deepEqual(await once(child, "exit"), [null, "SIGINT"]);
+});
+
+test("work gives the signals back when it fails", async () => {
+  const before = process.listenerCount("SIGTERM");
+  await assert.rejects(new Consumer(pool, "billing", book, { schema: "missing" }).work(), /not installed/);
+  assert.equal(process.listenerCount("SIGTERM"), before);
+});

@@ -1,0 +1,98 @@
+// The values that JavaScript lets a program pass or throw.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import pg from "pg";
+import { Consumer, Permanent, Postpone } from "sequential-inbox";
+import { billing, book, column, drain, lastError, ledger } from "./support.js";
+
+test("a field of the wrong type is refused before any SQL", async () => {
+  const unused = new pg.Pool();
+  const consumer = new Consumer(unused, "billing", book);
+  const wrong = {
+    id: [2 ** 53, 1.5, NaN, {}, true, Buffer.from("m")],
+    context: [2 ** 53, []],
+    type: [1],
+    position: ["first", 1.5, 2n ** 63n],
+    payload: ["text", {}],
+    payloadText: [{}, 1, Buffer.from("m")],
+    messageKey: ["text"],
+    headers: ["{}", new Map(), { trace: Buffer.from("m") }],
+  };
+  for (const [field, values] of Object.entries(wrong)) {
+    for (const message of values.map((value) => ({ id: "m", [field]: value }))) {
+      await assert.rejects(consumer.process(message), new RegExp(`Error: ${field} must be`));
+      await assert.rejects(consumer.put(message), new RegExp(`Error: ${field} must be`));
+    }
+  }
+  assert.equal(unused.totalCount, 0);
+});
+
+test("a wrong option is refused when it is given", async () => {
+  const wrong = { maxAttempts: [0, 1.5, "3"], backoffMs: [-1, NaN], leaseMs: [0, Infinity], timeoutMs: [0, 2 ** 31], schema: [""] };
+  for (const [option, values] of Object.entries(wrong)) {
+    for (const value of values) assert.throws(() => billing(book, { [option]: value }), new RegExp(`${option} must`));
+  }
+  for (const concurrency of [0, 1.5, NaN]) await assert.rejects(billing(book).work(concurrency), /concurrency must/);
+  assert.throws(() => new Postpone(NaN), /delay must/);
+});
+
+test("numbers and bigints are the same ids as their text", async () => {
+  for (const id of [0, "0", 0n, 2n ** 64n, "18446744073709551616"]) await billing(book).process({ id });
+  assert.deepEqual(await ledger(), ["0", "18446744073709551616"]);
+});
+
+test("a view of bytes and a lone surrogate are stored unchanged", async () => {
+  const seen: unknown[] = [];
+  const consumer = billing(async (_, message) => seen.push(message.payload?.toString("hex")));
+  await consumer.put({ id: "view", context: "c", payload: new Uint8Array([1, 2, 3]).subarray(1) });
+  await consumer.put({ id: "surrogate", context: "c", payloadText: "\udfff🙂" });
+  await drain(consumer);
+  assert.deepEqual(seen, ["0203", "edbfbff09f9982"]);
+});
+
+test("every number is a delay", async () => {
+  for (const delay of [1e-7, 0.5, 1e21, -Infinity, Infinity]) {
+    assert.equal(await billing(() => Promise.reject(new Postpone(delay))).process({ id: String(delay) }), "postponed");
+  }
+});
+
+test("whatever a handler throws is recorded", async () => {
+  const cycle = new Error("a cycle");
+  cycle.cause = new Error("of two", { cause: cycle });
+  const unreadable = Object.defineProperty(new Error("its getter throws"), "cause", { get: () => assert.fail() });
+  const thrown = [null, "text", 1n, Symbol("s"), { code: 40001 }, { code: {} }, { code: "\0" }, cycle, unreadable];
+  for (const [id, value] of thrown.entries()) {
+    assert.equal(await billing(() => Promise.reject(value)).process({ id }), "retry");
+  }
+  assert.deepEqual(await column("SELECT attempts FROM inbox.inbox_messages"), thrown.map(() => 1));
+});
+
+test("the outermost decision wins, also in an AggregateError", async () => {
+  const conflict = Object.assign(new Error("a conflict"), { code: "40001" });
+  const outcomes = [
+    [new AggregateError([new Error("other"), new Permanent("refused")]), "dead_letter"],
+    [new Permanent("refused", { cause: new Postpone(1) }), "dead_letter"],
+    [new Permanent("refused", { cause: conflict }), "dead_letter"],
+    [Object.assign(new Postpone(1), { cause: new Permanent("refused") }), "postponed"],
+  ] as const;
+  for (const [id, [error, outcome]] of outcomes.entries()) {
+    assert.equal(await billing(() => Promise.reject(error)).process({ id }), outcome);
+  }
+});
+
+test("last_error has each error of a group, but not their other properties", async () => {
+  const request = Object.assign(new Error("status 503"), { config: { authorization: "secret" } });
+  await billing(() => Promise.any([Promise.reject(request), Promise.reject("no route")])).process({ id: "m" });
+  assert.match(await lastError(), /^AggregateError.*Caused by: Error: status 503\n +at .*Caused by: no route$/s);
+  assert.doesNotMatch(await lastError(), /secret/);
+});
+
+test("a handler that changes its message does not change what is stored", async () => {
+  const consumer = billing(async (_, message) => {
+    Object.assign(message, { id: "other", payloadText: "other" });
+    throw new Error("after the change");
+  }, { backoffMs: 0 });
+  await consumer.process({ id: "m", payloadText: "{}" });
+  assert.deepEqual((await consumer.poll(1)).map((it) => [it.id, it.payloadText]), [["m", "{}"]]);
+});
