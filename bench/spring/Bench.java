@@ -20,20 +20,18 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.context.annotation.Bean;
-import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.kafka.annotation.KafkaListener;
 import org.springframework.kafka.core.KafkaAdmin;
 import org.springframework.kafka.core.KafkaTemplate;
 import org.springframework.transaction.support.TransactionTemplate;
-import shop.Inbox;
+import sequentialinbox.Inbox;
 
 /**
  * The producer and the listeners of ../src/kafka.rs. Each line of its input is "TOPIC COUNT RATE", where a rate of 0
  * means a backlog. It answers with the messages a second and the p95 of the latency in milliseconds.
  */
 @EnableAutoConfiguration
-@Import(Inbox.class)
 class Bench {
     private static final int KEYS = 5000;
     private static final int PRODUCTS = 100_000;

@@ -1,4 +1,4 @@
-//! The Spring example behind a real Kafka broker, against a hand-written inbox. The producer and
+//! The Spring starter behind a real Kafka broker, against a hand-written inbox. The producer and
 //! the listeners are in ../spring/Bench.java.
 
 use std::{
@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use throwaway_broker::kafka::{self, Kafka};
+use throwaway_broker::kafka::{Boot, Kafka};
 
 use crate::{
     compare::{median_ratio, quantile, turns},
@@ -59,7 +59,8 @@ impl Service {
             "jdbc:postgresql://127.0.0.1:{}/kafka?user=postgres",
             server.cluster.port()
         );
-        let process = kafka::spring(&JVM, "bench.Bench")?
+        let process = Boot::Four
+            .command(&JVM, "bench.Bench")?
             .args(SETTINGS)
             .arg(format!("--spring.datasource.url={url}"))
             .arg(format!(

@@ -1,8 +1,13 @@
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.PrintWriter;
+import java.io.StringWriter;
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.HexFormat;
 import java.util.List;
 import javax.sql.DataSource;
 
@@ -10,7 +15,7 @@ import javax.sql.DataSource;
  * A consumer with plain JDBC. Pass a connection pool, which replaces dead connections.
  *
  * <p>It is not for Spring: JdbcTemplate and JPA would write on another connection, so a retry would double their effects.
- * Use Inbox.java of the Spring example instead.
+ * Use the starter in sdk/spring instead.
  */
 public record Consumer(DataSource pool, String name, Handler handler) {
     private static final String MESSAGE = "?, ?, ?, ?, type => ?, \"position\" => ?";
@@ -19,7 +24,23 @@ public record Consumer(DataSource pool, String name, Handler handler) {
     private static final String POLL = "SELECT * FROM inbox.inbox_poll(?, max_messages => 10)";
     private static final System.Logger LOG = System.getLogger(Consumer.class.getName());
 
-    public record Message(String id, String context, byte[] payload, String type, Long position) {}
+    public record Message(String id, String context, byte[] payload, String type, Long position) {
+        public Message {
+            id = storable(id);
+            context = storable(context);
+            type = storable(type);
+        }
+
+        /** Writes text with a NUL or a lone surrogate in hexadecimal. A replacement would merge different ids. */
+        private static String storable(String text) {
+            if (text == null || text.indexOf(0) < 0 && UTF_8.newEncoder().canEncode(text)) return text;
+            var hex = new StringBuilder("\\x");
+            text.codePoints().forEach(it -> hex.append(it >= 0xd800 && it <= 0xdfff
+                ? "ed%02x%02x".formatted(0x80 | it >> 6 & 0x3f, 0x80 | it & 0x3f)
+                : HexFormat.of().formatHex(Character.toString(it).getBytes(UTF_8))));
+            return hex.toString();
+        }
+    }
 
     public interface Handler {
         void handle(Connection db, Message message) throws Exception;
@@ -43,8 +64,15 @@ public record Consumer(DataSource pool, String name, Handler handler) {
             LOG.log(Level.WARNING, "{0}: message {1} failed with {2}", name, m.id, error.getClass().getName());
             var sqlstate = error instanceof SQLException it ? it.getSQLState() : null;
             transaction(db ->
-                call(db, FAIL, name, m.id, m.context, m.payload, m.type, m.position, error.toString(), sqlstate));
+                call(db, FAIL, name, m.id, m.context, m.payload, m.type, m.position, report(error), sqlstate));
         }
+    }
+
+    /** Returns the stack trace with its causes. PostgreSQL rejects text with a NUL character. */
+    private static String report(Exception error) {
+        var trace = new StringWriter();
+        error.printStackTrace(new PrintWriter(trace));
+        return trace.toString().replace('\0', '\ufffd');
     }
 
     /** Processes stored messages until none is due. Call it every second, also after an error. */
@@ -93,10 +121,7 @@ public record Consumer(DataSource pool, String name, Handler handler) {
 
     private static PreparedStatement prepare(Connection db, String sql, Object... values) throws SQLException {
         var statement = db.prepareStatement(sql);
-        for (int i = 0; i < values.length; i++) {
-            // PostgreSQL rejects text with a NUL character.
-            statement.setObject(i + 1, values[i] instanceof String it ? it.replace('\0', '\ufffd') : values[i]);
-        }
+        for (int i = 0; i < values.length; i++) statement.setObject(i + 1, values[i]);
         return statement;
     }
 }

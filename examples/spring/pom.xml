@@ -15,24 +15,20 @@
   </properties>
 
   <dependencies>
-    <!-- Inbox.java also works with spring-boot-starter-jdbc instead. -->
+    <!-- Install it first: mvn -f sdk/spring install -->
+    <dependency>
+      <groupId>sequential-inbox</groupId>
+      <artifactId>sequential-inbox-spring-boot-starter</artifactId>
+      <version>0.7.0</version>
+    </dependency>
     <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-data-jpa</artifactId></dependency>
     <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-flyway</artifactId></dependency>
     <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-jackson</artifactId></dependency>
     <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-kafka</artifactId></dependency>
     <dependency><groupId>org.flywaydb</groupId><artifactId>flyway-database-postgresql</artifactId></dependency>
-    <dependency><groupId>org.postgresql</groupId><artifactId>postgresql</artifactId></dependency>
   </dependencies>
 
   <build>
-    <resources>
-      <resource><directory>src/main/resources</directory></resource>
-      <!-- In your project, copy inbox.sql into src/main/resources, and leave these resources out. -->
-      <resource>
-        <directory>../../client</directory>
-        <includes><include>inbox.sql</include></includes>
-      </resource>
-    </resources>
     <plugins>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>

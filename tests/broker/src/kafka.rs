@@ -1,4 +1,4 @@
-//! A throwaway Kafka broker, and the Spring example that reads from it.
+//! A throwaway Kafka broker, and the Spring programs that read from it.
 
 use std::{
     fs::{self, File},
@@ -51,7 +51,8 @@ pub struct Kafka {
 impl Kafka {
     /// Starts a broker with these options for its JVM. Returns when it accepts connections.
     pub fn start(jvm_options: &[&str]) -> io::Result<Self> {
-        let jars = built()?.join("broker/jars/*");
+        static FOLDER: Built = OnceLock::new();
+        let jars = built(&FOLDER, "setup/kafka.sh", &[])?.join("jars/*");
         let folder = tempfile::Builder::new().prefix("kafka-").tempdir()?;
         let [port, controller, _] = free_ports()?;
         let settings = folder.path().join("server.properties");
@@ -132,6 +133,9 @@ fn properties(port: u16, controller: u16) -> String {
          auto.create.topics.enable=false
          offsets.topic.replication.factor=1
          offsets.topic.num.partitions=1
+         transaction.state.log.replication.factor=1
+         transaction.state.log.min.isr=1
+         transaction.state.log.num.partitions=1
          group.initial.rebalance.delay.ms=0
          log.cleaner.dedupe.buffer.size=2097152
          broker.session.timeout.ms=120000
@@ -139,31 +143,52 @@ fn properties(port: u16, controller: u16) -> String {
     )
 }
 
-/// Returns a command that runs a main class of the Spring example, its driver or its benchmark. It
-/// is killed when the thread that starts it ends.
-pub fn spring(jvm_options: &[&str], class: &str) -> io::Result<Command> {
-    let mut command = Command::new("setpriv");
-    command
-        .args(["--pdeathsig", "KILL", "java"])
-        .args(jvm_options)
-        .args(["-cp", &spring_class_path()?, class]);
-    Ok(command)
+/// A version of Spring Boot. Each has a class path with the starter, JPA, Spring Kafka and the
+/// tests' programs. Version 4 also has the example and the benchmark.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Boot {
+    /// Spring Boot 3.5.
+    Three,
+    /// Spring Boot 4.
+    Four,
 }
 
-/// Returns the class path of [`spring`].
+impl Boot {
+    /// Returns a command that runs a main class. It is killed when the thread that starts it ends.
+    pub fn command(self, jvm_options: &[&str], class: &str) -> io::Result<Command> {
+        let mut command = Command::new("setpriv");
+        command
+            .args(["--pdeathsig", "KILL", "java"])
+            .args(jvm_options)
+            .args(["-cp", &self.class_path()?, class]);
+        Ok(command)
+    }
+
+    /// Builds what is out of date, and returns the class path.
+    pub fn class_path(self) -> io::Result<String> {
+        static FOLDER: Built = OnceLock::new();
+        let folder = built(&FOLDER, "sdk/spring.sh", &["build"])?.display();
+        let boot = match self {
+            Self::Three => "boot3",
+            Self::Four => "boot4",
+        };
+        Ok(format!("{folder}/{boot}/classes:{folder}/{boot}/jars/*"))
+    }
+}
+
+/// Returns the class path of Spring Boot 4.
 pub fn spring_class_path() -> io::Result<String> {
-    let folder = built()?.display();
-    let parts = ["classes", "tools", "jars/*"].map(|it| format!("{folder}/spring/{it}"));
-    Ok(parts.join(":"))
+    Boot::Four.class_path()
 }
 
-/// Downloads and builds what is missing or out of date, and returns its folder.
-fn built() -> io::Result<&'static Path> {
-    const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/setup/kafka.sh");
-    static FOLDER: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let folder = FOLDER.get_or_init(|| {
-        let output = Command::new(SCRIPT).output();
-        let output = output.map_err(|error| format!("{SCRIPT}: {error}"))?;
+type Built = OnceLock<Result<PathBuf, String>>;
+
+/// Runs a script of `scripts/` once, and returns the folder that it prints.
+fn built(folder: &'static Built, script: &str, arguments: &[&str]) -> io::Result<&'static Path> {
+    let folder = folder.get_or_init(|| {
+        let script = format!("{}/../../scripts/{script}", env!("CARGO_MANIFEST_DIR"));
+        let output = Command::new(&script).args(arguments).output();
+        let output = output.map_err(|error| format!("{script}: {error}"))?;
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }

@@ -34,6 +34,9 @@ final class Driver {
         var consumer = new Consumer(pool, name, (db, it) -> handle(db, name, it));
         switch (words[0]) {
             case "deliver" -> consumer.process(message);
+            case "deliver_surrogate" -> consumer.process(new Consumer.Message(message.id().replace('?', '\ud800'),
+                message.context() == null ? null : message.context().replace('?', '\ud800'), message.payload(),
+                message.type(), position));
             case "drain" -> consumer.drain();
             case "autocommit" -> {
                 try (var db = pool.getConnection()) {
@@ -69,9 +72,7 @@ final class Driver {
 
     private static String call(Connection db, String sql, Object... values) throws SQLException {
         try (var statement = db.prepareStatement(sql)) {
-            for (int i = 0; i < values.length; i++) {
-                statement.setObject(i + 1, values[i] instanceof String it ? it.replace('\0', '\ufffd') : values[i]);
-            }
+            for (int i = 0; i < values.length; i++) statement.setObject(i + 1, values[i]);
             var row = statement.executeQuery();
             row.next();
             return row.getString(1);

@@ -3,21 +3,39 @@ package conformance;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.zaxxer.hikari.HikariDataSource;
+import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
+import jakarta.persistence.Id;
 import jakarta.persistence.PersistenceException;
+import jakarta.persistence.PostPersist;
+import jakarta.persistence.Table;
+import jakarta.persistence.Transient;
+import jakarta.transaction.Synchronization;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.net.ConnectException;
 import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.SQLException;
 import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.HexFormat;
-import java.util.function.Supplier;
-import java.util.stream.Stream;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
+import javax.sql.DataSource;
+import org.hibernate.Session;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
+import org.springframework.boot.availability.AvailabilityChangeEvent;
+import org.springframework.boot.availability.LivenessState;
 import org.springframework.boot.logging.LogLevel;
 import org.springframework.boot.logging.LoggingSystem;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
-import org.springframework.context.annotation.Import;
+import org.springframework.context.event.EventListener;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
@@ -26,21 +44,48 @@ import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
-import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
+import org.springframework.transaction.event.TransactionPhase;
+import org.springframework.transaction.event.TransactionalEventListener;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
+import org.springframework.transaction.support.AbstractPlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
-import shop.Inbox;
+import sequentialinbox.Inbox;
+import sequentialinbox.InboxAutoConfiguration;
 
 /**
- * Drives the Spring example's Inbox.java, with the line protocol that ../README.md describes. It has JDBC's transaction
- * manager, or JPA's if the environment variable JPA is set.
+ * Drives the Spring starter, with the line protocol that ../README.md describes. It has JDBC's transaction manager, or
+ * JPA's if the environment variable JPA is set. ../suite/spring_transactions.rs has a command and faults of its own.
  */
 final class SpringDriver {
-    private static final Inbox.Policy WORKER = new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5));
+    private static final Duration TIMEOUT =
+        Optional.ofNullable(System.getenv("INBOX_TIMEOUT")).map(it -> Duration.parse("PT" + it + "S")).orElse(null);
+    private static final Inbox.Policy USUAL = new Inbox.Policy(
+        Inbox.Policy.DEFAULT.maxAttempts(), Inbox.Policy.DEFAULT.backoff(), Inbox.Policy.DEFAULT.lease(), TIMEOUT);
+    private static final Inbox.Policy WORKER = new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5), TIMEOUT);
+
+    record BeforeCommit(Runnable work) {}
+
+    @Entity
+    @Table(name = "note")
+    static class Note {
+        @Id
+        String id;
+        @Transient
+        Runnable whenFlushed;
+
+        @PostPersist
+        void flushed() {
+            whenFlushed.run();
+        }
+    }
 
     @EnableTransactionManagement
-    @Import(Inbox.Transactions.class)
+    @ImportAutoConfiguration(InboxAutoConfiguration.class)
     static class Beans {
         @Bean
         HikariDataSource pool() {
@@ -50,12 +95,17 @@ final class SpringDriver {
                 "jdbc:postgresql://%s:%s/%s".formatted(env.get("PGHOST"), env.get("PGPORT"), env.get("PGDATABASE")));
             pool.setUsername(env.get("PGUSER"));
             pool.setMinimumIdle(0);
-            pool.setMaximumPoolSize(4);
+            pool.setMaximumPoolSize(6);
             return pool;
         }
 
         @Bean
-        PlatformTransactionManager transactionManager(HikariDataSource pool) {
+        JdbcTemplate jdbc(DataSource pool) {
+            return new JdbcTemplate(pool);
+        }
+
+        @Bean
+        AbstractPlatformTransactionManager transactionManager(DataSource pool) {
             if (System.getenv("JPA") == null) return new JdbcTransactionManager(pool);
             var factory = new LocalContainerEntityManagerFactoryBean();
             factory.setDataSource(pool);
@@ -65,18 +115,32 @@ final class SpringDriver {
             return new JpaTransactionManager(factory.getObject());
         }
 
-        @Bean
-        Inbox inbox(HikariDataSource pool, Inbox.Transactions transactions) {
-            return new Inbox(new JdbcTemplate(pool), transactions);
+        @TransactionalEventListener(phase = TransactionPhase.BEFORE_COMMIT)
+        void on(BeforeCommit event) {
+            event.work.run();
+        }
+
+        @EventListener
+        void on(AvailabilityChangeEvent<LivenessState> event) {
+            if (event.getState() == LivenessState.BROKEN) Runtime.getRuntime().halt(1);
         }
     }
 
     private final ApplicationContext beans;
+    private final Inbox inbox;
+    private final DataSource pool;
     private final JdbcTemplate jdbc;
+    private final AbstractPlatformTransactionManager manager;
+    private final Map<String, Inbox.Consumer> consumers = new ConcurrentHashMap<>();
+    private volatile CountDownLatch release = new CountDownLatch(1);
+    private volatile Connection kept;
 
     private SpringDriver(ApplicationContext beans) {
         this.beans = beans;
-        jdbc = new JdbcTemplate(beans.getBean(HikariDataSource.class));
+        inbox = beans.getBean(Inbox.class);
+        pool = beans.getBean(DataSource.class);
+        jdbc = beans.getBean(JdbcTemplate.class);
+        manager = beans.getBean(AbstractPlatformTransactionManager.class);
     }
 
     public static void main(String[] arguments) {
@@ -88,81 +152,228 @@ final class SpringDriver {
             var driver = new SpringDriver(beans);
             new BufferedReader(new InputStreamReader(System.in, UTF_8)).lines().forEach(line -> {
                 try {
-                    driver.run(line.split(" ", -1));
-                    answers.println("ok");
-                } catch (RuntimeException error) {
+                    var outcome = driver.run(line.split(" ", -1));
+                    answers.println(outcome == null ? "ok" : "ok " + outcome.name().toLowerCase(Locale.ROOT));
+                } catch (RuntimeException | SQLException error) {
+                    if (line.startsWith("work ")) throw new IllegalStateException(error);
                     answers.println("error " + error.toString().replace('\n', ' '));
                 }
             });
         }
     }
 
-    private void run(String[] words) {
+    private Inbox.Outcome run(String[] words) throws SQLException {
         var name = text(words[1]);
+        var mark = words[0].equals("deliver_surrogate") ? '\ud800' : '?';
         var position = words[6].equals("-") ? null : Long.valueOf(text(words[6]));
-        var message = new Inbox.Message(
-            text(words[2]), text(words[3]), bytes(words[4]), text(words[5]), position, bytes(words[8]), text(words[7]));
-        var policy = words[0].equals("work") ? WORKER : Inbox.Policy.DEFAULT;
-        var consumer = beans.getBean(Inbox.class).consumer(name, policy, it -> handle(name, it));
+        var message = new Inbox.Message(text(words[2], mark), text(words[3], mark), bytes(words[4]), text(words[5]),
+            position, bytes(words[8]), text(words[7]));
         switch (words[0]) {
-            case "deliver", "deliver_text" -> consumer.process(message);
-            case "deliver_and_roll_back" -> rollBackAfter(() -> consumer.process(message));
-            case "put" -> consumer.put(message);
-            case "drain" -> consumer.drain();
-            case "work" -> consumer.work(3);
+            case "deliver", "deliver_text", "deliver_surrogate" -> {
+                return consumer(name).process(message);
+            }
+            case "deliver_and_roll_back" -> {
+                return beans.getBean(Inbox.Transactions.class).run(() -> {
+                    TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
+                    return consumer(name).process(message);
+                });
+            }
+            case "put" -> consumer(name).put(message);
+            case "drain" -> consumer(name).drain();
+            case "work" -> consumers.put(name, inbox.consumer(name, WORKER, it -> handle(name, it)).work(3));
+            case "release" -> {
+                var waiting = release;
+                release = new CountDownLatch(1);
+                waiting.countDown();
+            }
+            case "late" -> effect(kept, name, message);
             case "autocommit" -> jdbc.queryForList("SELECT inbox.inbox_take(?, ?, NULL, NULL)", name, message.id());
+            case "install" -> inbox.install();
             default -> throw new IllegalArgumentException(words[0]);
         }
+        return null;
     }
 
-    /** A caller with its own transaction. */
-    private void rollBackAfter(Runnable work) {
-        beans.getBean(Inbox.Transactions.class).run(() -> {
-            work.run();
-            TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
-            return null;
-        });
+    private Inbox.Consumer consumer(String name) {
+        return consumers.computeIfAbsent(name, key -> inbox.consumer(name, USUAL, it -> handle(name, it)));
     }
 
     private void handle(String name, Inbox.Message m) throws Exception {
-        var values = Stream.<Object>of(name, m.id(), m.context(), m.payload(), m.type(), m.position(), m.headers(), m.key())
-            .map(it -> it instanceof String text ? text.replace('\0', '\ufffd') : it).toArray();
-        var fault = jdbc.queryForObject("SELECT effect(?, ?, ?, ?, ?, ?, ?, ?)", String.class, values);
-        var manager = beans.getBean(PlatformTransactionManager.class);
+        var earlier = kept;
+        var released = release;
+        var db = DataSourceUtils.getConnection(pool);
+        kept = db;
+        var fault = effect(db, name, m);
         switch (fault) {
-            case "swallow" -> swallow(() -> jdbc.queryForList("SELECT 1 / 0"));
-            case "swallow_nested" -> swallow(() -> new TransactionTemplate(manager).execute(status -> {
-                throw new PersistenceException("a method that has joined the transaction fails");
-            }));
-            case "swallow_jpa" -> swallow(() -> jpa(manager).createNativeQuery("SELECT 1 / 0").getResultList());
-            case "abort" -> TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
-            case "commit" -> connection().commit();
-            case "rollback" -> connection().rollback();
-            case "crash" -> Runtime.getRuntime().halt(1);
-            case "error" -> throw new StackOverflowError();
-            case "permanent" -> throw new Inbox.Permanent("the handler refused");
-            case "postpone" -> throw new Inbox.Postpone(Duration.ofHours(1));
             case "raise", "idle" -> throw new IllegalStateException(
                 "the handler failed € " + (m.payload() == null ? "" : new String(m.payload(), UTF_8)) + " \0");
+            case "caused" -> chargeCard();
+            case "panic" -> throw new StackOverflowError();
+            case "swallow" -> swallowSqlError();
+            case "abort" -> TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
+            case "commit" -> db.commit();
+            case "rollback" -> db.rollback();
+            case "crash" -> Runtime.getRuntime().halt(1);
+            case "permanent" -> throw new Inbox.Permanent("the handler refused");
+            case "postpone" -> throw new Inbox.Postpone(Duration.ofHours(1));
+            case "postpone_forever" -> throw new Inbox.Postpone(ChronoUnit.FOREVER.getDuration());
+            case "postpone_negative" -> throw new Inbox.Postpone(Duration.ofSeconds(-1));
+            case "wrapped_permanent" -> throw new PersistenceException(new Inbox.Permanent("the handler refused"));
+            case "wrapped_postpone" -> throw new PersistenceException(new Inbox.Postpone(Duration.ofHours(1)));
+            case "wrapped_deadlock" -> jdbc.queryForList("SELECT deadlock()");
+            case "pass_on" -> consumer("other." + name).put(m);
+            case "stall" -> stall(released, name, m);
+            case "late" -> {
+                try {
+                    effect(earlier, name, m);
+                } catch (SQLException refused) {
+                    // The suite counts the effects.
+                }
+            }
+            case "parallel" -> branchAndFail(db, name, m);
+            case "before_commit" -> beans.publishEvent(new BeforeCommit(this::swallowSqlError));
+            case "parse_content" -> m.parse(bytes -> Integer.valueOf("no number"));
+            case "parse_network" -> m.parse(bytes -> {
+                throw new IllegalArgumentException("cannot get the schema", new ConnectException());
+            });
+            default -> actOutSpringFault(fault, m);
+        }
+    }
+
+    private void actOutSpringFault(String fault, Inbox.Message m) {
+        Runnable failInJoinedMethod = () -> swallow(() -> new TransactionTemplate(manager).executeWithoutResult(status -> {
+            throw new PersistenceException("a method that has joined the transaction fails");
+        }));
+        Runnable fail = () -> {
+            throw new IllegalStateException("a callback fails");
+        };
+        switch (fault) {
+            case "swallow_nested" -> failInJoinedMethod.run();
+            case "swallow_jpa" -> swallow(() -> jpa().createNativeQuery("SELECT 1 / 0").getResultList());
+            case "before_commit_nested" -> beans.publishEvent(new BeforeCommit(failInJoinedMethod));
+            case "before_commit_throws" -> beans.publishEvent(new BeforeCommit(fail));
+            case "before_completion" -> onCompletion(this::swallowSqlError, () -> {});
+            case "after_commit" -> onCompletion(() -> {}, fail);
+            case "execution_listener" -> beforeNextCommit(this::swallowSqlError);
+            case "late_flush" -> beans.publishEvent(new BeforeCommit(() -> persist(m.id(), this::swallowSqlError)));
+            case "late_write" -> beans.publishEvent(new BeforeCommit(() -> persist(m.id(), () -> {})));
+            case "hibernate_before" -> onHibernateCompletion(this::swallowSqlError, () -> {});
+            case "hibernate_after" -> onHibernateCompletion(() -> {}, fail);
             default -> {}
         }
     }
 
-    private static void swallow(Supplier<?> work) {
+    private static void chargeCard() {
+        throw new IllegalStateException("the card was not charged", new ConnectException("the root cause"));
+    }
+
+    private void stall(CountDownLatch released, String name, Inbox.Message m) throws SQLException {
         try {
-            work.get();
+            while (released.getCount() > 0) {
+                try {
+                    released.await();
+                } catch (InterruptedException cancelled) {
+                    System.err.println("the handler was cancelled");
+                }
+            }
+            effect(DataSourceUtils.getConnection(pool), name, m);
+        } finally {
+            System.err.println("the handler has ended");
+        }
+    }
+
+    /** Each branch repeats a statement that it has prepared while the handler ran. */
+    private static void branchAndFail(Connection db, String name, Inbox.Message m) throws InterruptedException {
+        var called = new CountDownLatch(2);
+        for (int i = 0; i < 2; i++) {
+            new Thread(() -> {
+                try (var statement = prepareEffect(db, name, m)) {
+                    statement.execute();
+                    called.countDown();
+                    while (true) statement.execute();
+                } catch (SQLException refused) {
+                    System.err.println("a branch has ended");
+                }
+            }).start();
+        }
+        called.await();
+        throw new IllegalStateException("the handler failed");
+    }
+
+    private static void onCompletion(Runnable before, Runnable afterCommit) {
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void beforeCompletion() {
+                before.run();
+            }
+
+            @Override
+            public void afterCommit() {
+                afterCommit.run();
+            }
+        });
+    }
+
+    private void beforeNextCommit(Runnable work) {
+        var transaction = TransactionAspectSupport.currentTransactionStatus();
+        manager.addListener(new TransactionExecutionListener() {
+            @Override
+            public void beforeCommit(TransactionExecution committing) {
+                if (committing == transaction) work.run();
+            }
+        });
+    }
+
+    private void onHibernateCompletion(Runnable before, Runnable after) {
+        ((Session) jpa().getDelegate()).getTransaction().registerSynchronization(new Synchronization() {
+            @Override
+            public void beforeCompletion() {
+                before.run();
+            }
+
+            @Override
+            public void afterCompletion(int status) {
+                after.run();
+            }
+        });
+    }
+
+    private void persist(String id, Runnable whenFlushed) {
+        var note = new Note();
+        note.id = id;
+        note.whenFlushed = whenFlushed;
+        jpa().persist(note);
+    }
+
+    private void swallowSqlError() {
+        swallow(() -> jdbc.queryForList("SELECT 1 / 0"));
+    }
+
+    private static void swallow(Runnable work) {
+        try {
+            work.run();
         } catch (DataAccessException | PersistenceException swallowed) {
             // This mistake is the test.
         }
     }
 
-    private Connection connection() {
-        return DataSourceUtils.getConnection(beans.getBean(HikariDataSource.class));
-    }
-
-    private static EntityManager jpa(PlatformTransactionManager manager) {
+    private EntityManager jpa() {
         var factory = ((JpaTransactionManager) manager).getEntityManagerFactory();
         return SharedEntityManagerCreator.createSharedEntityManager(factory);
+    }
+
+    private static String effect(Connection db, String name, Inbox.Message m) throws SQLException {
+        try (var statement = prepareEffect(db, name, m); var row = statement.executeQuery()) {
+            row.next();
+            return row.getString(1);
+        }
+    }
+
+    private static PreparedStatement prepareEffect(Connection db, String name, Inbox.Message m) throws SQLException {
+        Object[] values = {name, m.id(), m.context(), m.payload(), m.type(), m.position(), m.headers(), m.key(), m.attempts()};
+        var statement = db.prepareStatement("SELECT effect(?, ?, ?, ?, ?, ?, ?, ?, ?)");
+        for (int i = 0; i < values.length; i++) statement.setObject(i + 1, values[i]);
+        return statement;
     }
 
     private static byte[] bytes(String word) {
@@ -170,6 +381,10 @@ final class SpringDriver {
     }
 
     private static String text(String word) {
-        return bytes(word) == null ? null : new String(bytes(word), UTF_8);
+        return word.equals("-") ? null : new String(bytes(word), UTF_8);
+    }
+
+    private static String text(String word, char questionMark) {
+        return word.equals("-") ? null : text(word).replace('?', questionMark);
     }
 }

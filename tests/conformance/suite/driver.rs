@@ -116,7 +116,7 @@ impl Example {
             Self::RustOrYours => &["one_connection cancellation"],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
-            Self::Java => &[],
+            Self::Java => &["surrogates"],
         };
         match wanted {
             Trait::Complete => !matches!(self, Self::Nats | Self::Webhook | Self::Java | Self::Sql),

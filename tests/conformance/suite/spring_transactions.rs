@@ -1,33 +1,103 @@
-//! What only Spring's transactions can get wrong, here with JPA's transaction manager.
+//! What only Spring's transactions can get wrong, with each transaction manager and each version of Spring Boot.
+
+use throwaway_broker::kafka::{Boot, SMALL_JVM};
 
 use crate::{
-    driver::{Driver, Example},
+    driver::{Driver, Example, service},
     message::steps,
+    rules,
     run::Run,
     server::{Edition, cluster},
 };
 
-#[test]
-fn no_failure_is_lost_with_jpa_or_inside_the_transaction_of_a_caller() {
-    let mut run = Run::new(Example::Spring, Edition::InboxSql, cluster().port());
-    let mut command = Example::Spring.command(&run.database);
-    command.env("JPA", "on");
-    run.driver = Driver::start(Example::Spring, command);
+/// Each dooms the transaction, in the handler or in one of the callbacks that run before COMMIT.
+const FAULTS: &str = "raise panic sql_error deferred commit rollback abort swallow swallow_nested disconnect \
+    before_commit before_commit_nested before_commit_throws before_completion execution_listener";
+const JPA_FAULTS: &str = "swallow_jpa late_flush hibernate_before";
+/// These callbacks swallow an SQL error, which only `inbox_done()` can notice.
+const SWALLOWED: [&str; 5] = [
+    "before_commit",
+    "before_completion",
+    "execution_listener",
+    "late_flush",
+    "hibernate_before",
+];
 
-    let faults = "raise error sql_error deferred commit rollback abort swallow swallow_nested swallow_jpa disconnect";
+#[test]
+fn with_the_jdbc_manager() {
+    let run = &mut start(Boot::Four, Edition::Extension, &[]);
+    no_failure_is_lost(run, FAULTS);
+    is_processed_in_spite_of(run, "after_commit");
+}
+
+#[test]
+fn with_the_jpa_manager() {
+    with_jpa(Boot::Four, Edition::InboxSql);
+}
+
+#[test]
+fn with_spring_boot_3() {
+    rules::check_calls(&mut with_jpa(Boot::Three, Edition::Extension));
+}
+
+fn with_jpa(boot: Boot, edition: Edition) -> Run {
+    let mut run = start(boot, edition, &[("JPA", "on")]);
+    run.execute("CREATE TABLE note (id text PRIMARY KEY); GRANT INSERT ON note TO service");
+    no_failure_is_lost(&mut run, &format!("{FAULTS} {JPA_FAULTS}"));
+    for fault in ["after_commit", "hibernate_after", "late_write"] {
+        is_processed_in_spite_of(&mut run, fault);
+    }
+    assert_eq!(
+        run.value::<Vec<String>>("SELECT array_agg(id) FROM note"),
+        ["late_write/1"]
+    );
+    run
+}
+
+fn start(boot: Boot, edition: Edition, settings: &[(&str, &str)]) -> Run {
+    // psql is the cheapest driver to start and to replace.
+    let mut run = Run::new(Example::Sql, edition, cluster().port());
+    let mut command = service(&run.database, "java", &SMALL_JVM);
+    command
+        .args(["-cp", &boot.class_path().unwrap()])
+        .arg("conformance.SpringDriver")
+        .envs(settings.iter().copied());
+    run.example = Example::Spring;
+    run.driver = Driver::start(Example::Spring, command);
+    run
+}
+
+/// `deliver_and_roll_back` is `deliver` inside a transaction that the caller then rolls back.
+fn no_failure_is_lost(run: &mut Run, faults: &str) {
     for command in ["deliver", "deliver_and_roll_back"] {
         for fault in faults.split(' ') {
             println!("{command}, {fault}");
             let messages = steps("arrival", &format!("{command}-{fault}"));
             run.plan(&messages[1], fault, 1);
-            messages.iter().for_each(|it| run.insist(command, it));
+            let outcomes = messages.each_ref().map(|it| run.outcome(command, it));
+            assert_eq!(outcomes, ["processed", "retry", "not_taken"]);
             run.expect_effects(&messages[..1]);
             assert_eq!(
                 run.value::<i64>("SELECT sum(attempts) FROM inbox.inbox_messages"),
                 1
             );
+            let error: String = run.value("SELECT max(last_error) FROM inbox.inbox_messages");
+            let is_swallowed = SWALLOWED.contains(&fault);
+            assert!(
+                !is_swallowed || error.contains("transaction is aborted"),
+                "{error}"
+            );
             run.expect("arrival", &messages[1..]);
             assert_eq!((run.calls(), run.interruptions), (2, 0));
         }
     }
+}
+
+fn is_processed_in_spite_of(run: &mut Run, fault: &str) {
+    println!("{fault}");
+    let [message, ..] = steps("arrival", fault);
+    run.plan(&message, fault, 1);
+    assert_eq!(run.outcome("deliver", &message), "processed");
+    run.expect("arrival", &[message]);
+    assert_eq!(run.calls(), 1);
 }

@@ -12,7 +12,7 @@ use nix::{
     unistd::Pid,
 };
 use tempfile::NamedTempFile;
-use throwaway_broker::kafka::{SMALL_JVM, spring};
+use throwaway_broker::kafka::{Boot, SMALL_JVM};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Example {
@@ -59,7 +59,7 @@ impl Example {
                     .env("BROKERS", brokers);
             }
             Self::Spring => {
-                command = spring(&SMALL_JVM, "shop.Shop").unwrap();
+                command = Boot::Four.command(&SMALL_JVM, "shop.Shop").unwrap();
                 command
                     .arg(format!(
                         "--spring.datasource.url=jdbc:{url}&ApplicationName={name}"

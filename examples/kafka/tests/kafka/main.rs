@@ -110,7 +110,6 @@ fn odd_records(world: &mut World) {
         "invalid dead 1",
         "invalid dead 1",
         "long key dead 1",
-        "tombstone dead 1",
         "unparsable dead 1",
     ];
     assert_eq!(stored, expected);

@@ -5,6 +5,7 @@ import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.kafka.annotation.KafkaListener;
 import org.springframework.stereotype.Component;
+import sequentialinbox.Inbox;
 import tools.jackson.databind.json.JsonMapper;
 
 @Component
@@ -14,6 +15,7 @@ class Orders {
 
     Orders(Inbox inbox, JsonMapper json, EntityManager jpa, JdbcTemplate jdbc) {
         consumer = inbox.consumer("orders", message -> {
+            if (message.payload() == null) return; // a tombstone reserves nothing
             var item = message.parse(bytes -> json.readValue(bytes, Item.class));
             jpa.persist(new Reservation(message.id(), message.context(), item.sku()));
             jdbc.update("UPDATE stock SET available = available - 1 WHERE sku = ?", item.sku());

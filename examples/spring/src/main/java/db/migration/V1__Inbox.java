@@ -6,13 +6,13 @@ import org.flywaydb.core.api.migration.BaseJavaMigration;
 import org.flywaydb.core.api.migration.Context;
 import org.springframework.core.io.ClassPathResource;
 
-/** Installs the inbox. To upgrade it, replace inbox.sql, and add an empty subclass such as V7__UpgradeInbox. */
+/** Installs the inbox. To upgrade it, upgrade the starter, and add an empty subclass such as V7__UpgradeInbox. */
 public class V1__Inbox extends BaseJavaMigration {
     @Override
     public void migrate(Context context) throws Exception {
         try (var statement = context.getConnection().createStatement()) {
             statement.execute("SET LOCAL inbox_install.schema = 'inbox'");
-            statement.execute(new ClassPathResource("inbox.sql").getContentAsString(UTF_8));
+            statement.execute(new ClassPathResource("sequentialinbox/inbox.sql").getContentAsString(UTF_8));
         }
     }
 }

@@ -1,0 +1,33 @@
+# Sourced, after common.sh, by scripts that build with Maven.
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # common.sh sets these
+
+. scripts/lib/packages.sh
+
+# shellcheck disable=SC2034 # the other scripts use it
+copy_jars=org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
+
+maven() { MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --quiet --batch-mode "$@"; }
+
+# build_in FOLDER FUNCTION SOURCE…: copies the sources into a new FOLDER and runs FUNCTION there, unless they are
+# unchanged. It waits for a concurrent call, and prints only to the standard error.
+build_in() {
+    local folder=$1 function=$2 sums
+    shift 2
+    mkdir -p "$(dirname "$folder")"
+    {
+        flock 9
+        sums=$(find "$this_script" "$@" -type f -exec sha256sum {} + | cut -d' ' -f1 | sort)
+        [ "$sums" != "$(cat "$folder/sums" 2>/dev/null)" ] || return 0
+        need_command javac default-jdk-headless
+        need_command mvn maven
+        rm -rf "$folder"
+        mkdir "$folder"
+        cp --recursive --parents "$@" "$folder"
+        (
+            cd "$folder" || exit
+            "$function"
+        )
+        say "$sums" >"$folder/sums"
+    } 9>"$folder.lock" >&2
+}

@@ -1,0 +1,144 @@
+#!/usr/bin/env bash
+# The Spring Boot starter in sdk/spring.
+#
+#     scripts/sdk/spring.sh build            the starter, its example, and the tests' programs; prints their folder
+#     scripts/sdk/spring.sh lint             Error Prone; the build has the compiler's checks
+#     scripts/sdk/spring.sh package FOLDER   puts the jar there
+#     scripts/sdk/spring.sh test             installs the jar outside the checkout, and tests it in both editions
+
+caller=$PWD
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+# shellcheck source=scripts/lib/java.sh
+. scripts/lib/java.sh
+
+built=$target/sdk/spring
+jar=sequential-inbox-spring-boot-starter-$(project_version).jar
+boots=(3.5.16 4.2.0)
+programs=(tests/conformance/drivers/SpringDriver.java tests/broker/spring/Mixed.java)
+
+compile() { javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -parameters -Werror "$@"; }
+
+# One Maven run builds all three, so the starter need not be installed in the user's repository.
+build_all() {
+    cat >pom.xml <<'END'
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>tests</groupId><artifactId>all</artifactId><version>1</version><packaging>pom</packaging>
+  <modules><module>sdk/spring</module><module>examples/spring</module><module>tests/broker/spring/boot3.xml</module></modules>
+</project>
+END
+    maven package "$copy_jars"
+    mkdir boot3 boot4
+    mv tests/broker/spring/target/dependency boot3/jars
+    mv examples/spring/target/dependency boot4/jars
+    mv examples/spring/target/classes boot4/classes
+    compile -nowarn -cp 'boot3/jars/*' -d boot3/classes "${programs[@]}"
+    compile -Xlint:all -cp 'boot4/jars/*' -d boot4/classes "${programs[@]}" bench/spring/Bench.java
+}
+
+build() {
+    build_in "$built" build_all sdk/spring/{pom.xml,src,LICENSE-*} client/inbox.sql examples/spring/{pom.xml,src} \
+        tests/broker/spring/boot3.xml "${programs[@]}" bench/spring
+}
+
+# Error Prone is a plugin of javac, and uses its internals. A message has its payload as an array.
+lint() {
+    maven --file sdk/spring/test/lint.xml "$copy_jars" -DoutputDirectory="$PWD/jars"
+    compile -J--add-opens=jdk.compiler/com.sun.tools.javac.{api,code,comp,file,main,model,parser,processing,tree,util}=ALL-UNNAMED \
+        -XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath "$(printf '%s:' jars/*)" \
+        '-Xplugin:ErrorProne -Xep:ArrayRecordComponent:OFF' \
+        -cp "$built/boot4/jars/*" -d classes sdk/spring/src/main/java/sequentialinbox/*.java
+}
+
+# Maven gets a repository of its own, with links to the libraries that it has already downloaded.
+install_like_a_user() {
+    local library boot
+    mkdir repository
+    for library in "$HOME"/.m2/repository/*; do
+        [ ! -e "$library" ] || [ "${library##*/}" = sequential-inbox ] || ln -s "$library" repository
+    done
+    export MAVEN_OPTS="-Dmaven.repo.local=$PWD/repository ${MAVEN_OPTS:-}"
+    maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$built/boot4/jars/$jar" >&2
+    cp "$root"/sdk/spring/test/* .
+    for boot in "${boots[@]}"; do
+        maven "$copy_jars" -Dboot="$boot" -DoutputDirectory="$boot" >&2
+    done
+    compile -nowarn -cp "${boots[0]}/*" -d test PackageTest.java
+}
+
+# The program of 0.6.0 had Inbox.java in its own package. The README's listener only has to compile.
+compile_older_program() {
+    cp "$root"/tests/programs/0.6.0/spring/* .
+    sed -i '1a import sequentialinbox.Inbox;' Orders.java Run.java
+    # shellcheck disable=SC2016 # the backticks are Markdown
+    { grep ^import Orders.java && sed -n '/^```java$/,/^```$/ { /^```/!p }' "$root/sdk/spring/README.md"; } >Billing.java
+    compile -cp "$built/boot4/jars/*" -d older Orders.java Reservation.java Run.java Shop.java Billing.java
+}
+
+# new_database EDITION SCHEMA: for the edition inbox.sql, it stays empty.
+new_database() {
+    drop_database
+    on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
+    [ "$1" != extension ] || on_database "$database" --command="CREATE SCHEMA $2; CREATE EXTENSION $extension SCHEMA $2"
+}
+
+drop_database() { on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null; }
+
+# run_app CLASS_PATH CLASS ARGUMENT…: prints its results, and its log only if it fails.
+run_app() {
+    local host=$PGHOST
+    [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
+    timeout 600 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$@" \
+        --spring.datasource.url="jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" 2>log || fail "$(tail -n 60 log)"
+}
+
+run_tests() {
+    local edition boot header=id
+    folder=$(mktemp -d)
+    database=sdk_spring_$$
+    trap 'rm -rf "$folder"; drop_database' EXIT
+    cd "$folder"
+    install_like_a_user
+    compile_older_program
+    for edition in extension inbox.sql; do
+        for boot in "${boots[@]}"; do
+            new_database "$edition" mail
+            run_app "test:$boot/*" app.PackageTest --boot="$boot" --edition="$edition" --inbox.schema=mail \
+                --spring.datasource.hikari.maximum-pool-size=2
+        done
+
+        new_database "$edition" inbox
+        [ "$edition" = extension ] ||
+            on_database "$database" --command="SET inbox_install.schema = 'inbox'" --file="$root/client/inbox.sql"
+        on_database "$database" --output=/dev/null --file=setup.sql
+        run_app "older:$built/boot4/jars/*" shop.Run --inbox.id-header="$header" --spring.flyway.enabled=false \
+            --spring.kafka.listener.auto-startup=false | diff expected.txt -
+        say "ok spring, $edition: the program of 0.6.0, with the id in the header $header"
+        header=event-id
+    done
+}
+
+case ${1:-} in
+build)
+    build
+    say "$built"
+    ;;
+lint)
+    build
+    build_in "$built-lint" lint sdk/spring/src/main/java sdk/spring/test/lint.xml
+    ;;
+package)
+    [ $# = 2 ] || fail "expected a folder"
+    build
+    cd "$caller"
+    install -D --mode=644 --target-directory="$2" "$built/boot4/jars/$jar"
+    ;;
+test)
+    # shellcheck source=scripts/lib/on-server.sh
+    . scripts/lib/on-server.sh
+    build
+    run_tests
+    ;;
+*) fail "expected build, lint, package or test, not '${1:-}'" ;;
+esac

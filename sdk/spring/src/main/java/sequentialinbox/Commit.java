@@ -1,0 +1,103 @@
+package sequentialinbox;
+
+import java.util.concurrent.CopyOnWriteArrayList;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.AbstractPlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+
+/**
+ * Calls inbox_done() as the last thing before COMMIT, and finds out whether that succeeds.
+ *
+ * <p>If any code swallowed an SQL error between the two, COMMIT would roll back and the driver would report success.
+ * Spring runs the beforeCommit callbacks, then the beforeCompletion callbacks, and then the transaction manager's
+ * listeners, of which ours is the last. Only {@link HibernateCommit} comes even later.
+ */
+final class Commit implements TransactionSynchronization {
+    static final String ROLLBACK_ONLY = "the handler returned, but its transaction is rollback-only";
+
+    private static final boolean HAS_HIBERNATE = isPresent("org.hibernate.Session")
+        && isPresent("org.springframework.orm.jpa.EntityManagerHolder");
+
+    private static final TransactionExecutionListener LAST_LISTENER = new TransactionExecutionListener() {
+        @Override
+        public void beforeCommit(TransactionExecution committing) {
+            if (!TransactionSynchronizationManager.isSynchronizationActive()) return;
+            for (var callback : TransactionSynchronizationManager.getSynchronizations()) {
+                if (callback instanceof Commit commit && commit.transaction == committing) commit.afterAllCallbacks();
+            }
+        }
+    };
+
+    private final AbstractPlatformTransactionManager manager;
+    private final TransactionStatus transaction;
+    private final Runnable done;
+    private HibernateCommit hibernate;
+    private boolean isDone;
+    private boolean isCommitted;
+
+    private Commit(AbstractPlatformTransactionManager manager, TransactionStatus transaction, Runnable done) {
+        this.manager = manager;
+        this.transaction = transaction;
+        this.done = done;
+    }
+
+    /** Call it before the handler runs. */
+    static Commit register(AbstractPlatformTransactionManager manager, TransactionStatus transaction, Runnable done) {
+        var commit = new Commit(manager, transaction, done);
+        TransactionSynchronizationManager.registerSynchronization(commit);
+        if (HAS_HIBERNATE) commit.hibernate = HibernateCommit.register(manager, commit);
+        return commit;
+    }
+
+    /** The application can add listeners at any time. The list is replaced, because other threads iterate over it. */
+    @Override
+    public void beforeCompletion() {
+        TransactionExecutionListener last = null;
+        for (var listener : manager.getTransactionExecutionListeners()) last = listener;
+        if (last == LAST_LISTENER) return;
+        var listeners = new CopyOnWriteArrayList<>(manager.getTransactionExecutionListeners());
+        listeners.remove(LAST_LISTENER);
+        listeners.add(LAST_LISTENER);
+        manager.setTransactionExecutionListeners(listeners);
+    }
+
+    private static boolean isPresent(String className) {
+        return ClassUtils.isPresent(className, Commit.class.getClassLoader());
+    }
+
+    private void afterAllCallbacks() {
+        if (hibernate != null) {
+            hibernate.observe();
+        } else {
+            transaction.flush();
+            finish();
+        }
+    }
+
+    /** Nothing but COMMIT may follow. */
+    void finish() {
+        // Spring looks at this mark before the callbacks run, so it would commit in spite of theirs.
+        if (transaction.isRollbackOnly()) throw new IllegalStateException(ROLLBACK_ONLY);
+        done.run();
+        isDone = true;
+    }
+
+    void committed() {
+        isCommitted = true;
+    }
+
+    @Override
+    public void afterCompletion(int status) {
+        if (status == STATUS_COMMITTED) committed();
+        if (hibernate != null) hibernate.close();
+    }
+
+    /** Hibernate can roll back and report a commit, but then it has not let us finish. */
+    boolean hasSucceeded() {
+        return isDone && isCommitted;
+    }
+}

@@ -1,0 +1,19 @@
+package sequentialinbox;
+
+import sequentialinbox.Inbox.Message;
+
+/**
+ * A message as the inbox stores it, and as its handler sees it.
+ *
+ * @param isPolled the inbox has its content, so that is not sent back
+ * @param isAlone it may have crashed a process
+ */
+record Delivery(Message message, boolean isPolled, boolean isAlone) {
+    /** For a message from the application, even one that it has got from a poll. */
+    static Delivery of(Message m) {
+        var headers = m.headers() == null ? null : Headers.clean(m.headers());
+        var stored = new Message(Texts.key(m.id()), Texts.key(m.context()), m.payload(), Texts.key(m.type()),
+            m.position(), m.key(), headers);
+        return new Delivery(stored, false, false);
+    }
+}

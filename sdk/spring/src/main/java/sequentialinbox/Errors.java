@@ -1,0 +1,60 @@
+package sequentialinbox;
+
+import java.io.PrintWriter;
+import java.io.StringWriter;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.stream.Collectors;
+
+/** Reads an error together with its causes, because ORMs and proxies wrap errors. */
+final class Errors {
+    private Errors() {}
+
+    /** Returns the error and its causes, the outermost first, and then what they have suppressed. */
+    static List<Throwable> chain(Throwable error) {
+        var chain = new ArrayList<Throwable>();
+        addWithCauses(error, chain);
+        for (int i = 0; i < chain.size(); i++) {
+            for (var suppressed : chain.get(i).getSuppressed()) addWithCauses(suppressed, chain);
+        }
+        return chain;
+    }
+
+    /** Causes can form a cycle. */
+    private static void addWithCauses(Throwable error, List<Throwable> chain) {
+        for (var it = error; it != null && !chain.contains(it); it = it.getCause()) chain.add(it);
+    }
+
+    /** Returns the outermost Permanent or Postpone. */
+    static Optional<Throwable> decision(Throwable error) {
+        return chain(error).stream()
+            .filter(it -> it instanceof Inbox.Permanent || it instanceof Inbox.Postpone).findFirst();
+    }
+
+    static Optional<String> sqlstate(Throwable error) {
+        return chain(error).stream().map(it -> it instanceof SQLException sql ? sql.getSQLState() : null)
+            .filter(Objects::nonNull).findFirst();
+    }
+
+    static boolean hasSqlstate(Throwable error, String... sqlstates) {
+        return sqlstate(error).filter(Set.of(sqlstates)::contains).isPresent();
+    }
+
+    /** For the log. It leaves out the error's text, because that can quote the payload. */
+    static String describe(Throwable error) {
+        var classes = chain(error).stream().map(it -> it.getClass().getSimpleName()).collect(Collectors.joining(" < "));
+        return classes + sqlstate(error).map(it -> ", SQLSTATE " + it).orElse("");
+    }
+
+    /** For the inbox. The causes come first, because its history of errors keeps only the start of each. */
+    static String report(Throwable error) {
+        var causes = chain(error).stream().map(Throwable::toString).collect(Collectors.joining("\ncaused by "));
+        var trace = new StringWriter();
+        error.printStackTrace(new PrintWriter(trace));
+        return Texts.clean(causes + "\n\n" + trace);
+    }
+}

@@ -1,0 +1,260 @@
+package sequentialinbox;
+
+import java.time.Duration;
+import java.util.Objects;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.context.ApplicationEventPublisher;
+import org.springframework.context.ApplicationEventPublisherAware;
+import org.springframework.context.SmartLifecycle;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.util.Assert;
+
+/**
+ * The starter's API. Inject this bean, and create a {@link Consumer}. A handler runs in a transaction of Spring's
+ * transaction manager, so JdbcTemplate, JPA and {@code @Transactional} methods join it.
+ */
+public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
+    static final String SCHEMA_PROPERTY = "${inbox.schema:inbox}";
+
+    /** The longest delay that the inbox accepts. PostgreSQL compares intervals with years of 360 days. */
+    private static final Duration MAX_DELAY = Duration.ofDays(1000 * 360);
+
+    /**
+     * A null payload is a tombstone, and a null context means unordered. The headers are a JSON object. The inbox sets
+     * {@code attempts}, the number of earlier failures, for the handler.
+     */
+    public record Message(
+            String id, String context, byte[] payload, String type, Long position, byte[] key, String headers,
+            int attempts) {
+        public Message(String id, String context, byte[] payload) {
+            this(id, context, payload, null, null, null, null);
+        }
+
+        public Message(
+                String id, String context, byte[] payload, String type, Long position, byte[] key, String headers) {
+            this(id, context, payload, type, position, key, headers, 0);
+        }
+
+        /** For a sequence: the record's key is the context. Without the id's header, it becomes a dead letter. */
+        public static Message ordered(ConsumerRecord<byte[], byte[]> record) {
+            return KafkaRecords.read(record, true);
+        }
+
+        /** For a plain consumer, which only deduplicates. */
+        public static Message unordered(ConsumerRecord<byte[], byte[]> record) {
+            return KafkaRecords.read(record, false);
+        }
+
+        /** Returns null if the header is missing. */
+        public String header(String name) {
+            return headers == null ? null : Headers.find(headers, name);
+        }
+
+        /**
+         * Parses the payload. Bad content makes the message a dead letter, because a retry would fail too. Any other
+         * error, such as an unreachable schema registry, is retried. For a tombstone, the result is null unless the
+         * parser accepts null.
+         */
+        public <T> T parse(Parser<T> parser) {
+            return Payloads.parse(payload, parser);
+        }
+    }
+
+    public interface Parser<T> {
+        T parse(byte[] payload) throws Exception;
+    }
+
+    public interface Handler {
+        void handle(Message message) throws Exception;
+    }
+
+    /** What became of a message. Acknowledge it after each of these. */
+    public enum Outcome {
+        /** The handler's writes are committed. */
+        PROCESSED,
+        /** It is a duplicate, or stored until its turn. */
+        NOT_TAKEN,
+        /** It has failed, and is stored for another attempt. */
+        RETRY,
+        /** It is stored for later, and has used no attempt. */
+        POSTPONED,
+        /** It has failed for good, and waits for an operator. */
+        DEAD_LETTER
+    }
+
+    /**
+     * How failures are retried.
+     *
+     * @param maxAttempts after so many failures, a message becomes a dead letter
+     * @param backoff the time until the first retry, which doubles with each failure
+     * @param lease how long a polled message waits after a crash
+     * @param timeout after this time, a handler is interrupted and counts as failed; null means never. With a timeout,
+     *     the handler runs in a thread of its own.
+     */
+    public record Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
+        public static final Policy DEFAULT = new Policy(10, Duration.ofSeconds(10), Duration.ofSeconds(30));
+
+        public Policy {
+            Assert.isTrue(maxAttempts >= 1, "maxAttempts must be at least 1");
+            Assert.isTrue(isDelay(backoff), "the backoff must be between 0 and 1,000 years");
+            Assert.isTrue(isDelay(lease), "the lease must be between 0 and 1,000 years");
+            Assert.isTrue(timeout == null || (isDelay(timeout) && !timeout.isZero()),
+                "the timeout must be more than 0, and at most 1,000 years");
+        }
+
+        public Policy(int maxAttempts, Duration backoff, Duration lease) {
+            this(maxAttempts, backoff, lease, null);
+        }
+
+        private static boolean isDelay(Duration time) {
+            return time != null && !time.isNegative() && time.compareTo(MAX_DELAY) <= 0;
+        }
+    }
+
+    /** A handler throws this to dead-letter its message at once. */
+    @SuppressWarnings("serial")
+    public static class Permanent extends RuntimeException {
+        public Permanent(String reason) {
+            super(reason);
+        }
+
+        public Permanent(String reason, Throwable cause) {
+            super(reason, cause);
+        }
+    }
+
+    /** A handler throws this to get its message again later, without using an attempt. */
+    @SuppressWarnings("serial")
+    public static class Postpone extends RuntimeException {
+        final Duration delay;
+
+        /** A negative delay is 0, and the longest is 1,000 years. */
+        public Postpone(Duration delay) {
+            this.delay = delay.isNegative() ? Duration.ZERO : delay.compareTo(MAX_DELAY) > 0 ? MAX_DELAY : delay;
+        }
+    }
+
+    /** The transactions of one database, whatever other transaction managers the application has. */
+    public static class Transactions {
+        final TransactionRunner runner;
+
+        public Transactions(DataSource dataSource, ListableBeanFactory beans) {
+            runner = new TransactionRunner(TransactionManagers.find(dataSource, beans), dataSource);
+        }
+
+        /** Always starts a new transaction, so that a caller's rollback cannot undo a recorded failure. */
+        public <T> T run(Supplier<T> work) {
+            return runner.run(work);
+        }
+    }
+
+    private final Database database;
+    private final RunningHandlers running = new RunningHandlers();
+    private final KafkaListeners listeners = new KafkaListeners();
+    private final Workers workers;
+
+    public Inbox(JdbcTemplate jdbc, Transactions transactions) {
+        this(jdbc, transactions, "inbox");
+    }
+
+    @Autowired
+    public Inbox(JdbcTemplate jdbc, Transactions transactions, @Value(SCHEMA_PROPERTY) String schema) {
+        database = new Database(jdbc, transactions.runner, schema);
+        workers = new Workers(database);
+    }
+
+    /** Installs or upgrades inbox.sql. It leaves a newer inbox as it is, so each instance can call it at its start. */
+    public void install() {
+        database.install();
+    }
+
+    public Consumer consumer(String name, Handler handler) {
+        return consumer(name, Policy.DEFAULT, handler);
+    }
+
+    public Consumer consumer(String name, Policy policy, Handler handler) {
+        Objects.requireNonNull(name, "name");
+        Objects.requireNonNull(policy, "policy");
+        Objects.requireNonNull(handler, "handler");
+        return new Consumer(new Processor(new Calls(database, name, policy), handler, running));
+    }
+
+    /** A handler with its name and policy. All methods are thread-safe. */
+    public final class Consumer {
+        private final Processor processor;
+
+        private Consumer(Processor processor) {
+            this.processor = processor;
+        }
+
+        /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
+        public Outcome process(Message message) {
+            var delivery = Delivery.of(message);
+            return listeners.withoutSkipping(delivery, () -> processor.process(delivery));
+        }
+
+        /** Stores the message for {@link #work}. Acknowledge it if this returns. */
+        public void put(Message message) {
+            var delivery = Delivery.of(message);
+            listeners.withoutSkipping(delivery, () -> {
+                processor.put(delivery);
+                return null;
+            });
+            workers.wake(processor.calls().consumer());
+        }
+
+        /**
+         * Processes stored messages in so many threads while the application runs. Retries need this too. If the inbox
+         * is not installed, the application does not start.
+         */
+        public Consumer work(int concurrency) {
+            Assert.isTrue(concurrency >= 1, "the concurrency must be at least 1");
+            workers.add(processor, concurrency);
+            return this;
+        }
+
+        /** Processes stored messages in this thread until none is due, for example in a test. */
+        public void drain() {
+            workers.drain(processor);
+        }
+    }
+
+    @Override
+    public void setApplicationEventPublisher(ApplicationEventPublisher events) {
+        workers.reportTo(events);
+    }
+
+    @Override
+    public void start() {
+        workers.start();
+        listeners.setStopping(false);
+        running.startWatching();
+    }
+
+    /** Waits for the running handlers. */
+    @Override
+    public void stop() {
+        listeners.setStopping(true);
+        workers.stop();
+        running.stopWatching();
+    }
+
+    /** Spring calls this one, and waits at most for spring.lifecycle.timeout-per-shutdown-phase. */
+    @Override
+    public void stop(Runnable whenStopped) {
+        new Thread(() -> {
+            stop();
+            whenStopped.run();
+        }, "inbox-stop").start();
+    }
+
+    @Override
+    public boolean isRunning() {
+        return workers.isRunning();
+    }
+}

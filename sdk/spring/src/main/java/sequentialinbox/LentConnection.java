@@ -1,0 +1,135 @@
+package sequentialinbox;
+
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.lang.reflect.Proxy;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.concurrent.locks.ReadWriteLock;
+import java.util.concurrent.locks.ReentrantReadWriteLock;
+import javax.sql.DataSource;
+import org.postgresql.PGConnection;
+import org.slf4j.LoggerFactory;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.Assert;
+
+/**
+ * The connection that a handler gets from JdbcTemplate and DataSourceUtils, until it is revoked. A thread that outlives
+ * the handler could otherwise write after the rollback, and the pool's return to autocommit would commit that.
+ */
+final class LentConnection {
+    private final DataSource dataSource;
+    private final ConnectionHolder owner;
+    private final Connection real;
+    private final Connection lent;
+    /** Each call holds the read lock. */
+    private final ReadWriteLock calls = new ReentrantReadWriteLock();
+    private volatile boolean isRevoked;
+
+    private LentConnection(DataSource dataSource, ConnectionHolder owner) {
+        this.dataSource = dataSource;
+        this.owner = owner;
+        real = owner.getConnection();
+        lent = (Connection) proxy(Connection.class, real);
+    }
+
+    /** Takes the place of the current transaction's connection. */
+    static LentConnection lend(DataSource dataSource) {
+        var owner = (ConnectionHolder) TransactionSynchronizationManager.getResource(dataSource);
+        Assert.state(owner != null, "the transaction manager does not share its connection with JdbcTemplate");
+        var connection = new LentConnection(dataSource, owner);
+        connection.bind(connection.new Holder());
+        return connection;
+    }
+
+    /** Refuses new calls, waits for the running ones, and gives the transaction its own connection back. */
+    void revoke() {
+        isRevoked = true;
+        calls.writeLock().lock();
+        try {
+            bind(owner);
+        } finally {
+            calls.writeLock().unlock();
+        }
+    }
+
+    /** Ends the transaction from another thread. The server notices a closed socket only between statements. */
+    void abort() {
+        isRevoked = true;
+        try {
+            try {
+                real.unwrap(PGConnection.class).cancelQuery();
+            } finally {
+                real.abort(Runnable::run);
+            }
+        } catch (SQLException closed) {
+            LoggerFactory.getLogger(Inbox.class).debug("cannot cancel a handler's statement", closed);
+        }
+        Pools.replace(dataSource, real);
+    }
+
+    private void bind(ConnectionHolder holder) {
+        TransactionSynchronizationManager.unbindResource(dataSource);
+        TransactionSynchronizationManager.bindResource(dataSource, holder);
+    }
+
+    private Object proxy(Class<?> type, Object target) {
+        return Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, (proxy, method, arguments) ->
+            switch (method.getName()) {
+                case "equals" -> proxy == arguments[0];
+                case "hashCode" -> System.identityHashCode(proxy);
+                case "toString" -> target.toString();
+                default -> call(target, method, arguments);
+            });
+    }
+
+    private Object call(Object target, Method method, Object[] arguments) throws Throwable {
+        calls.readLock().lock();
+        try {
+            if (isRevoked) return refuse(method);
+            var result = method.invoke(target, arguments);
+            if (method.getReturnType() == Connection.class) return lent;
+            return Statement.class.isAssignableFrom(method.getReturnType()) ? proxy(method.getReturnType(), result) : result;
+        } catch (InvocationTargetException error) {
+            throw error.getCause();
+        } finally {
+            calls.readLock().unlock();
+        }
+    }
+
+    /** It behaves like a closed connection. The pool closes its statements. */
+    private static Object refuse(Method method) throws SQLException {
+        return switch (method.getName()) {
+            case "close" -> null;
+            case "isClosed" -> true;
+            case "isValid" -> false;
+            default -> throw new SQLException("the handler's transaction has ended, and so has its connection", "08003");
+        };
+    }
+
+    /** A {@code @Transactional} method that joins the transaction marks this holder if it fails. */
+    private final class Holder extends ConnectionHolder {
+        Holder() {
+            super(lent, true);
+            setSynchronizedWithTransaction(true);
+            if (owner.hasTimeout()) setTimeoutInMillis(owner.getTimeToLiveInMillis());
+        }
+
+        @Override
+        public void setRollbackOnly() {
+            owner.setRollbackOnly();
+        }
+
+        @Override
+        public void resetRollbackOnly() {
+            owner.resetRollbackOnly();
+        }
+
+        @Override
+        public boolean isRollbackOnly() {
+            return owner.isRollbackOnly();
+        }
+    }
+}

@@ -1,0 +1,32 @@
+package sequentialinbox;
+
+import com.zaxxer.hikari.HikariDataSource;
+import java.sql.Connection;
+import javax.sql.DataSource;
+import org.springframework.boot.jdbc.DataSourceUnwrapper;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.util.ClassUtils;
+
+/** Replaces pooled connections, for which JDBC has no call. With a pool other than HikariCP, it does nothing. */
+final class Pools {
+    private static final boolean HAS_HIKARI =
+        ClassUtils.isPresent("com.zaxxer.hikari.HikariDataSource", Pools.class.getClassLoader());
+
+    private Pools() {}
+
+    /** Connections that are in use are replaced when they return. */
+    static void replaceAll(DataSource dataSource) {
+        var pool = hikari(dataSource);
+        if (pool != null && pool.isRunning()) pool.getHikariPoolMXBean().softEvictConnections();
+    }
+
+    /** Frees the place of a connection that may never return. */
+    static void replace(DataSource dataSource, Connection connection) {
+        var pool = hikari(dataSource);
+        if (pool != null) pool.evictConnection(DataSourceUtils.getTargetConnection(connection));
+    }
+
+    private static HikariDataSource hikari(DataSource dataSource) {
+        return HAS_HIKARI ? DataSourceUnwrapper.unwrap(dataSource, HikariDataSource.class) : null;
+    }
+}

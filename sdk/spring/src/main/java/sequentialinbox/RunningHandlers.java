@@ -1,0 +1,77 @@
+package sequentialinbox;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
+import sequentialinbox.Inbox.Message;
+
+/**
+ * The messages whose handlers run in this process. A handler can outlive its session, and its message is then taken
+ * again. If it were started again, one message that hangs would occupy every worker.
+ */
+final class RunningHandlers {
+    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
+
+    /** In a sequence with declared types, two messages can have the same id. */
+    private record Key(String consumer, String type, String id) {
+        Key(Calls calls, Message message) {
+            this(calls.consumer(), message.type(), message.id());
+        }
+    }
+
+    private record Run(Thread thread, long startNanos, Duration lease, boolean isReported) {
+        boolean isOverdue() {
+            return Duration.ofNanos(System.nanoTime() - startNanos).compareTo(lease) > 0;
+        }
+
+        Run reported() {
+            return new Run(thread, startNanos, lease, true);
+        }
+    }
+
+    private final Map<Key, Run> runs = new ConcurrentHashMap<>();
+    private ScheduledExecutorService watch;
+
+    /** Throws if the message is still running. */
+    void add(Calls calls, Message message) {
+        var run = new Run(Thread.currentThread(), System.nanoTime(), calls.policy().lease(), false);
+        var earlier = runs.putIfAbsent(new Key(calls, message), run);
+        if (earlier == null) return;
+        var error = new IllegalStateException(
+            "the handler of an earlier attempt is still running in the thread " + earlier.thread.getName());
+        error.setStackTrace(earlier.thread.getStackTrace());
+        throw error;
+    }
+
+    void remove(Calls calls, Message message) {
+        runs.remove(new Key(calls, message));
+    }
+
+    synchronized void startWatching() {
+        if (watch != null) return;
+        var threads = new CustomizableThreadFactory("inbox-leases-");
+        threads.setDaemon(true);
+        watch = Executors.newSingleThreadScheduledExecutor(threads);
+        var unused = watch.scheduleWithFixedDelay(this::reportOverdue, 1, 1, SECONDS);
+    }
+
+    synchronized void stopWatching() {
+        if (watch != null) watch.shutdown();
+        watch = null;
+    }
+
+    private void reportOverdue() {
+        runs.forEach((key, run) -> {
+            if (run.isReported || !run.isOverdue() || !runs.replace(key, run, run.reported())) return;
+            log.warn("{}: the handler of message {} has outlived its lease in the thread {}",
+                key.consumer, key.id, run.thread.getName());
+        });
+    }
+}

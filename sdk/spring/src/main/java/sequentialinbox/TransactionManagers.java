@@ -1,0 +1,75 @@
+package sequentialinbox;
+
+import jakarta.persistence.EntityManagerFactory;
+import java.util.Comparator;
+import java.util.Optional;
+import javax.sql.DataSource;
+import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.beans.BeanWrapperImpl;
+import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.AbstractPlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
+import org.springframework.util.ClassUtils;
+
+/**
+ * Finds the transaction manager of a database. With spring.kafka.producer.transaction-id-prefix, Kafka has one too, and
+ * if Spring Boot creates that one first, it creates none for the database.
+ */
+final class TransactionManagers {
+    private TransactionManagers() {}
+
+    static AbstractPlatformTransactionManager find(DataSource dataSource, ListableBeanFactory beans) {
+        var managers = beans.getBeanProvider(PlatformTransactionManager.class);
+        var primary = managers.getIfUnique();
+        // JdbcTemplate joins a transaction of JPA, but JPA does not join one of JDBC.
+        var preference = Comparator.<PlatformTransactionManager, Boolean>comparing(it -> it != primary)
+            .thenComparing(it -> it instanceof DataSourceTransactionManager);
+        return managers.orderedStream().sorted(preference)
+            .map(it -> AopProxyUtils.getSingletonTarget(it) instanceof PlatformTransactionManager target ? target : it)
+            .filter(it -> it instanceof AbstractPlatformTransactionManager && manages(it, dataSource))
+            .map(AbstractPlatformTransactionManager.class::cast).findFirst()
+            .orElseGet(() -> create(dataSource, beans));
+    }
+
+    /** Returns the data source to which a transaction manager binds its connection. */
+    static DataSource target(DataSource dataSource) {
+        return dataSource instanceof TransactionAwareDataSourceProxy proxy ? proxy.getTargetDataSource() : dataSource;
+    }
+
+    /** The managers of JDBC, JPA and Hibernate all have this property, but no interface for it. */
+    private static boolean manages(Object manager, DataSource dataSource) {
+        var properties = new BeanWrapperImpl(manager);
+        return properties.isReadableProperty("dataSource")
+            && properties.getPropertyValue("dataSource") instanceof DataSource managed
+            && TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(managed))
+                == TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(dataSource));
+    }
+
+    /** Beside a manager that we do not know, such as JTA's, a handler's writes could escape the transaction. */
+    private static AbstractPlatformTransactionManager create(DataSource dataSource, ListableBeanFactory beans) {
+        beans.getBeansOfType(PlatformTransactionManager.class).forEach((name, manager) -> {
+            if (manager.getClass().getName().startsWith("org.springframework.kafka.")) return;
+            throw new IllegalStateException("the inbox needs a JdbcTransactionManager or a JpaTransactionManager for its"
+                + " DataSource, and the bean " + name + " is neither");
+        });
+        var loader = TransactionManagers.class.getClassLoader();
+        var hasJpa = ClassUtils.isPresent("jakarta.persistence.EntityManagerFactory", loader)
+            && ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", loader);
+        var jpa = hasJpa ? Jpa.create(dataSource, beans) : Optional.<AbstractPlatformTransactionManager>empty();
+        return jpa.orElseGet(() -> new JdbcTransactionManager(dataSource));
+    }
+
+    /** A class of its own, because JPA is optional. */
+    private static final class Jpa {
+        static Optional<AbstractPlatformTransactionManager> create(DataSource dataSource, ListableBeanFactory beans) {
+            return beans.getBeanProvider(EntityManagerFactory.class).orderedStream()
+                .<AbstractPlatformTransactionManager>map(JpaTransactionManager::new)
+                .filter(it -> manages(it, dataSource)).findFirst();
+        }
+    }
+}

@@ -1,0 +1,45 @@
+package sequentialinbox;
+
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.TransactionManager;
+import org.springframework.transaction.interceptor.DefaultTransactionAttribute;
+import org.springframework.transaction.interceptor.TransactionInterceptor;
+import org.springframework.transaction.support.AbstractPlatformTransactionManager;
+
+/**
+ * Runs work in a new transaction, as {@code @Transactional(propagation = REQUIRES_NEW)} would. With a
+ * TransactionTemplate, a handler's {@code currentTransactionStatus()} would be that of the caller.
+ */
+final class TransactionRunner {
+    interface Work {
+        <T> T run(Supplier<T> work);
+    }
+
+    private final AbstractPlatformTransactionManager manager;
+    private final DataSource dataSource;
+    private final Work transactional;
+
+    TransactionRunner(AbstractPlatformTransactionManager manager, DataSource dataSource) {
+        this.manager = manager;
+        this.dataSource = TransactionManagers.target(dataSource);
+        var requiresNew = new DefaultTransactionAttribute(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+        var proxies = new ProxyFactory((Work) Supplier::get);
+        proxies.addAdvice(new TransactionInterceptor((TransactionManager) manager, (method, type) -> requiresNew));
+        transactional = (Work) proxies.getProxy(Work.class.getClassLoader());
+    }
+
+    <T> T run(Supplier<T> work) {
+        return transactional.run(work);
+    }
+
+    AbstractPlatformTransactionManager manager() {
+        return manager;
+    }
+
+    DataSource dataSource() {
+        return dataSource;
+    }
+}

@@ -1,0 +1,25 @@
+package shop;
+
+import jakarta.persistence.EntityManager;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.kafka.annotation.KafkaListener;
+import org.springframework.stereotype.Component;
+import tools.jackson.databind.json.JsonMapper;
+
+@Component
+class Orders {
+    record Item(int sku) {}
+    private final Inbox.Consumer consumer;
+
+    Orders(Inbox inbox, JsonMapper json, EntityManager jpa, JdbcTemplate jdbc) {
+        consumer = inbox.consumer("orders", message -> {
+            var item = message.parse(bytes -> json.readValue(bytes, Item.class));
+            jpa.persist(new Reservation(message.id(), message.context(), item.sku()));
+            jdbc.update("UPDATE stock SET available = available - 1 WHERE sku = ?", item.sku());
+        }).work(4);
+    }
+
+    @KafkaListener(topics = "${topic:orders}", containerFactory = "inboxListeners")
+    void listen(ConsumerRecord<byte[], byte[]> record) { consumer.process(Inbox.Message.ordered(record)); }
+}
