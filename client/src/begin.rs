@@ -125,7 +125,7 @@ impl Consumer {
         C: Connection<P>,
     {
         let level = self.level();
-        let (delivery, failure) = (level.delivery(self, message), Failure::new(error, None));
+        let (delivery, failure) = (level.delivery(self, message), Failure::new(error));
         self.record_failure(level, connection.driver(), &delivery, failure)
             .await
     }

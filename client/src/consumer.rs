@@ -9,6 +9,8 @@ use std::{
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::{handler::Running, lost::Losses};
+
 /// Decides which SQL functions get the messages of the broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -22,7 +24,9 @@ pub(crate) enum Kind {
 
 /// Processes each message in its own transaction.
 ///
-/// A consumer has no connection. Share it between tasks, and pass a connection to each call.
+/// A consumer has no connection. Create one for each inbox, share it or its clones between tasks, and
+/// pass a connection to each call. It remembers which handlers are running, and which failures it
+/// could not record.
 ///
 /// [`process`](Self::process) takes a handler and does everything else.
 /// [`begin`](Self::begin) gives you the transaction instead, and you commit it.
@@ -53,6 +57,8 @@ pub struct Consumer {
     pub(crate) stop: CancellationToken,
     /// Wakes an idle worker before its poll interval is over.
     pub(crate) wake: Arc<Notify>,
+    pub(crate) running: Arc<Running>,
+    pub(crate) losses: Arc<Losses>,
 }
 
 impl Consumer {
@@ -81,6 +87,8 @@ impl Consumer {
             drain_limit: usize::MAX,
             stop: CancellationToken::new(),
             wake: Arc::default(),
+            running: Arc::default(),
+            losses: Arc::default(),
         }
     }
 
@@ -89,6 +97,8 @@ impl Consumer {
     #[must_use]
     pub fn in_schema(mut self, schema: impl Into<String>) -> Self {
         self.schema = Some(schema.into());
+        // In another inbox, the same id is another message.
+        (self.running, self.losses) = Default::default();
         self
     }
 
@@ -110,8 +120,9 @@ impl Consumer {
         self
     }
 
-    /// Sets how long a handler may take. The server also cancels each of its statements after this
-    /// time. There is no limit by default. A limit costs a round trip for each message.
+    /// Sets how long a handler may take. Its future is then dropped, and that is a failure. The server
+    /// cancels a statement that has itself run for this time, so recording the failure can take as
+    /// long again. There is no limit by default. A limit costs a round trip for each message.
     #[must_use]
     pub fn timeout(mut self, limit: Duration) -> Self {
         self.timeout = Some(limit);
@@ -120,7 +131,7 @@ impl Consumer {
 
     /// Sets how long a polled message is reserved for this process. After a crash or a lost session,
     /// its context waits that long. A handler that is still running keeps its message beyond the
-    /// lease. The default is 30 seconds.
+    /// lease, and a warning is logged. The default is 30 seconds.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease;

@@ -9,6 +9,9 @@ use crate::{driver::Value, error::Error, message::Message};
 /// The inbox accepts and returns no more messages in one call.
 pub(crate) const BATCH_LIMIT: usize = 10_000;
 
+/// The context and the id of a delivery.
+pub(crate) type Key = (Option<String>, String);
+
 /// A message from the broker or from a poll, and what the inbox is told about it.
 pub(crate) struct Delivery<'a, 'm> {
     /// What the handler gets.
@@ -21,6 +24,8 @@ pub(crate) struct Delivery<'a, 'm> {
     pub(crate) headers: Option<Cow<'a, str>>,
     /// Whether payload, key and headers are left out, because the inbox has them.
     pub(crate) is_stored: bool,
+    /// Whether a poll has returned it.
+    pub(crate) is_leased: bool,
 }
 
 impl<'a, 'm> Delivery<'a, 'm> {
@@ -28,23 +33,35 @@ impl<'a, 'm> Delivery<'a, 'm> {
         Self::with(message, false)
     }
 
-    /// Leaves out the content of a message that a poll has returned. One without a payload is passed
-    /// whole: if the lower level has stored it, the inbox takes it for a new message.
-    pub(crate) fn polled(message: &'a Message<'m>) -> Self {
-        Self::with(message, message.record.is_some() && !message.is_tombstone)
+    /// Leaves out the content of a message that this consumer has polled.
+    pub(crate) fn to(consumer: &str, message: &'a Message<'m>) -> Self {
+        Self::with(message, message.polled_by.0.as_deref() == Some(consumer))
     }
 
-    fn with(message: &'a Message<'m>, is_stored: bool) -> Self {
+    fn with(message: &'a Message<'m>, is_leased: bool) -> Self {
+        // One without a payload is passed whole: if the lower level has stored it, the inbox takes it
+        // for a new message.
+        let is_stored = is_leased && message.record.is_some() && !message.is_tombstone;
         let has_type = !message.message_type.is_empty();
         Self {
             message,
-            id: without_nul(&message.id),
-            context: message.context.as_deref().map(without_nul),
-            message_type: has_type.then(|| without_nul(&message.message_type)),
+            id: identifier(&message.id),
+            context: message.context.as_deref().map(identifier),
+            message_type: has_type.then(|| identifier(&message.message_type)),
             position: message.position,
             headers: (!is_stored).then(|| headers(&message.headers)).flatten(),
             is_stored,
+            is_leased,
         }
+    }
+
+    pub(crate) fn leased(message: &'a Message<'m>) -> Self {
+        Self::with(message, true)
+    }
+
+    /// Has no type, because a message without one gets the consumer's name when it is stored.
+    pub(crate) fn key(&self) -> Key {
+        (self.context.as_deref().map(Into::into), (*self.id).into())
     }
 
     /// Returns whether the inbox may have asked for the content that was left out: the message was
@@ -56,6 +73,7 @@ impl<'a, 'm> Delivery<'a, 'm> {
     pub(crate) fn whole(&self) -> Self {
         Self {
             context: self.context.clone(),
+            is_leased: self.is_leased,
             ..Self::new(self.message)
         }
     }
@@ -64,7 +82,7 @@ impl<'a, 'm> Delivery<'a, 'm> {
         self.message.nullable_payload().filter(|_| !self.is_stored)
     }
 
-    fn key(&self) -> Option<&'a [u8]> {
+    fn message_key(&self) -> Option<&'a [u8]> {
         self.message.key.as_deref().filter(|_| !self.is_stored)
     }
 
@@ -77,7 +95,7 @@ impl<'a, 'm> Delivery<'a, 'm> {
             Value::Bytes(self.payload()),
             Value::Text(self.message_type.clone()),
             Value::Text(self.position.map(|it| it.to_string().into())),
-            Value::Bytes(self.key()),
+            Value::Bytes(self.message_key()),
             Value::Text(self.headers.clone()),
         ]
     }
@@ -97,13 +115,24 @@ impl<'a, 'm> Delivery<'a, 'm> {
             bytes(Self::payload),
             texts(|it| it.message_type.clone()),
             texts(|it| it.position.map(|it| it.to_string().into())),
-            bytes(Self::key),
+            bytes(Self::message_key),
             texts(|it| it.headers.clone()),
         ]
     }
 }
 
-/// The server refuses a text with NUL, so the inbox could not even store a dead letter.
+/// Returns an id, context or type as the inbox stores it. The server refuses a text with NUL, and
+/// replacing that character would make different messages one.
+pub(crate) fn identifier(text: &str) -> Cow<'_, str> {
+    if text.contains('\0') {
+        let hex: String = text.bytes().map(|it| format!("{it:02x}")).collect();
+        format!(r"\x{hex}").into()
+    } else {
+        text.into()
+    }
+}
+
+/// Returns an error's text as the inbox stores it.
 pub(crate) fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') {
         text.replace('\0', "\u{fffd}").into()

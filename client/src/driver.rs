@@ -86,6 +86,12 @@ pub trait Connection<Path>: Send {
 
     #[doc(hidden)]
     fn driver(&mut self) -> &mut Self::Driver;
+
+    /// Whether a pool may stand behind it, which would replace it if it were closed.
+    #[doc(hidden)]
+    fn is_pooled(&self) -> bool {
+        false
+    }
 }
 
 /// The connection is the driver's own.
@@ -112,5 +118,9 @@ where
 
     fn driver(&mut self) -> &mut Self::Driver {
         (**self).driver()
+    }
+
+    fn is_pooled(&self) -> bool {
+        true
     }
 }

@@ -5,6 +5,9 @@ use std::{error::Error as StdError, iter::successors, time::Duration};
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time;
 
+/// A chain of causes can be a cycle, so no more of them are looked at.
+const MOST_CAUSES: usize = 100;
+
 /// The error of a handler. The operator `?` converts any error into it.
 pub type HandlerError = Box<dyn StdError + Send + Sync>;
 
@@ -75,16 +78,32 @@ impl Error {
     /// reports an error and keeps the session.
     pub(crate) fn at_commit(source: impl Into<HandlerError>) -> Self {
         let source = source.into();
-        let is_refused = server_report(&*source).is_some_and(|report| {
-            let ends_session = ["08", "57P"]
-                .iter()
-                .any(|it| report.sqlstate.starts_with(it));
-            report.keeps_session && !ends_session
-        });
-        if is_refused {
+        if keeps_session(&source) {
             Self::Database(source)
         } else {
             Self::CommitUnknown(source)
+        }
+    }
+
+    /// Returns the error of the inbox's own last call, which the handler's is not.
+    pub(crate) fn of_inbox(&self) -> Option<&Self> {
+        match self {
+            Self::Handler { record_error, .. } => record_error.as_deref(),
+            error => Some(error),
+        }
+    }
+
+    /// Returns whether the server refuses the inbox's writes, as a demoted primary does.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.of_inbox().and_then(Self::sqlstate) == Some("25006")
+    }
+
+    /// Returns whether the inbox cannot be told anything on this connection.
+    pub(crate) fn needs_new_connection(&self) -> bool {
+        match self.of_inbox() {
+            Some(Self::Database(source)) => !keeps_session(source) || self.is_read_only(),
+            Some(Self::CommitUnknown(_)) => true,
+            _ => false,
         }
     }
 
@@ -152,8 +171,7 @@ pub(crate) enum Verdict {
 impl Verdict {
     /// Finds it also if the handler has wrapped it in an error of its own.
     pub(crate) fn of(error: &HandlerError) -> Option<&Self> {
-        let error: &dyn StdError = &**error;
-        successors(Some(error), |&error| error.source()).find_map(|it| it.downcast_ref())
+        chain(&**error).find_map(|it| it.downcast_ref())
     }
 }
 
@@ -184,9 +202,26 @@ struct ServerReport<'e> {
     keeps_session: bool,
 }
 
+/// Returns an error and its causes.
+fn chain<'e>(
+    error: &'e (dyn StdError + 'static),
+) -> impl Iterator<Item = &'e (dyn StdError + 'static)> {
+    successors(Some(error), |&error| error.source()).take(MOST_CAUSES)
+}
+
+/// Returns whether the server itself has reported this error, and goes on with the session.
+fn keeps_session(error: &HandlerError) -> bool {
+    server_report(&**error).is_some_and(|report| {
+        let ends_session = ["08", "57P"]
+            .iter()
+            .any(|it| report.sqlstate.starts_with(it));
+        report.keeps_session && !ends_session
+    })
+}
+
 /// Finds the server's error among an error and its causes.
 fn server_report<'e>(error: &'e (dyn StdError + 'static)) -> Option<ServerReport<'e>> {
-    successors(Some(error), |&error| error.source()).find_map(|error| {
+    chain(error).find_map(|error| {
         #[cfg(feature = "tokio-postgres")]
         if let Some(error) = error.downcast_ref::<tokio_postgres::error::DbError>() {
             use tokio_postgres::error::Severity;
@@ -212,7 +247,7 @@ fn server_report<'e>(error: &'e (dyn StdError + 'static)) -> Option<ServerReport
 /// Returns the text of an error and its causes: the driver's own text is only "db error".
 pub(crate) fn with_causes(error: &HandlerError) -> String {
     let mut text = error.to_string();
-    for cause in successors(error.source(), |&error| error.source()) {
+    for cause in chain(&**error).skip(1) {
         let cause = cause.to_string();
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");

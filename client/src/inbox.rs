@@ -37,6 +37,7 @@ pub use self::{
     protocol::{Polled, done, poll, postpone, put, record_failure, take},
 };
 use crate::{
+    consumer::Consumer,
     driver::{CHECK_TRANSACTION, Connection, Driver, Executor},
     error::Error,
 };
@@ -45,7 +46,8 @@ use crate::{
 const INSTALL: &str = include_str!("../inbox.sql");
 
 /// Installs the inbox into the current schema, or upgrades it. This is for databases in which you
-/// cannot create the extension. Several processes may do this at the same time.
+/// cannot create the extension. Several processes may do this at the same time. An inbox that is newer
+/// than this crate stays as it is, so you can call this at every start.
 ///
 /// ```no_run
 /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -61,13 +63,37 @@ pub async fn install<C, P>(connection: &mut C) -> Result<(), Error>
 where
     C: Connection<P>,
 {
-    let mut transaction = connection.driver().begin().await?;
-    let lock =
-        "SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtext('sequential_inbox'))::text";
-    for sql in [lock, INSTALL] {
-        C::Driver::handle(&mut transaction)
-            .query(sql.to_owned(), Vec::new())
-            .await?;
+    install_in(connection.driver(), None).await
+}
+
+impl Consumer {
+    /// Does the same as [`inbox::install`](install) in the schema of [`in_schema`](Self::in_schema),
+    /// which it creates if necessary.
+    ///
+    /// # Errors
+    ///
+    /// The role must own the schema's tables or be allowed to create them.
+    pub async fn install<C, P>(&self, connection: &mut C) -> Result<(), Error>
+    where
+        C: Connection<P>,
+    {
+        install_in(connection.driver(), self.schema.as_deref()).await
     }
-    C::Driver::commit(transaction, CHECK_TRANSACTION.to_owned()).await
+}
+
+async fn install_in<D: Driver>(connection: &mut D, schema: Option<&str>) -> Result<(), Error> {
+    let mut transaction = connection.begin().await?;
+    let set = "SELECT pg_catalog.set_config('inbox_install.' || $1, $2, true)";
+    for (name, value) in [("keep_newer", Some("on")), ("schema", schema)] {
+        if let Some(value) = value {
+            let values = vec![call::text(name), call::text(value)];
+            D::handle(&mut transaction)
+                .query(set.to_owned(), values)
+                .await?;
+        }
+    }
+    D::handle(&mut transaction)
+        .query(INSTALL.to_owned(), Vec::new())
+        .await?;
+    D::commit(transaction, CHECK_TRANSACTION.to_owned()).await
 }

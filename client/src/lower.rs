@@ -8,9 +8,10 @@ use tracing::warn;
 
 use crate::{
     consumer::{Consumer, Kind},
-    delivery::{BATCH_LIMIT, Delivery, headers},
+    delivery::{BATCH_LIMIT, Delivery, headers, identifier},
     driver::Driver,
     error::{Conflicts, Error},
+    handler::handle,
     inbox::{
         call::{Call, Recorded},
         lower::{self as calls, Decision, Received},
@@ -18,8 +19,8 @@ use crate::{
     },
     message::{InstanceNumber, Message},
     outcome::{Outcome, Status, Work},
-    protocol::{BATCH_SIZE, Protocol, is_invalid},
-    run::{Failure, HandlerFuture, Level, Run, handle},
+    protocol::{BATCH_SIZE, Protocol},
+    run::{Failure, HandlerFuture, Level, Run},
 };
 
 impl Consumer {
@@ -159,6 +160,15 @@ impl Consumer {
     }
 }
 
+/// The id, type, context or position is too long, missing, not a text or not valid. A wrong setting
+/// of the inbox raises other errors of class 22.
+fn is_invalid(error: &Error) -> bool {
+    matches!(
+        error.sqlstate(),
+        Some("22001" | "22004" | "22021" | "22023")
+    )
+}
+
 /// `inbox_claim`, `inbox_receive` and `inbox_fail_attempt`. A redelivery wins over a stored message.
 struct Lower;
 
@@ -171,15 +181,16 @@ impl<D: Driver> Level<D> for Lower {
         let has_type = context.is_some() && !message.message_type.is_empty();
         Delivery {
             message,
-            id: (*message.id).into(),
-            context: context.map(Into::into),
-            message_type: has_type.then(|| (*message.message_type).into()),
+            id: identifier(&message.id),
+            context: context.map(identifier),
+            message_type: has_type.then(|| identifier(&message.message_type)),
             position: context.and(message.position),
             headers: match context {
                 Some(_) => headers(&message.headers),
                 None => headers(&message.envelope()),
             },
             is_stored: false,
+            is_leased: false,
         }
     }
 
@@ -293,17 +304,15 @@ where
                 Err(error) if conflicts.may_retry(&error).await => continue,
                 Err(error) => return Err(error),
             };
-            return match handle(consumer, work, &mut self.handler, &[&message]).await {
+            let delivery = self.level.delivery(consumer, &message);
+            return match handle(consumer, work, &mut self.handler, &[&delivery]).await {
                 Ok(outcome) => {
-                    consumer.log(&message, Ok(&outcome));
+                    consumer.log(&delivery, Ok(&outcome), None);
                     Ok(outcome.released.is_some())
                 }
                 // The message is ready again, and so it comes next.
                 Err(error) if conflicts.may_retry(&error).await => continue,
-                Err(error) => match self
-                    .record(&self.level.delivery(consumer, &message), error)
-                    .await
-                {
+                Err(error) => match self.record(&delivery, error).await {
                     Err(error) if !error.is_stored() => Err(error),
                     // A postponement that was ignored leaves the message ready.
                     Ok(outcome) => Ok(outcome.status != Status::NotTaken),

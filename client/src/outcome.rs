@@ -137,6 +137,6 @@ pub enum Status {
     /// [`Consumer::new`](crate::Consumer::new) reports this for `Duplicate`, `Buffered` and `Rejected`.
     NotTaken,
     /// The inbox has stored the message for later, without using an attempt: the handler has
-    /// [postponed](crate::Message::postponed) it, or `statement_timeout` has ended its take.
+    /// [postponed](crate::Message::postponed) it, or its take has failed, as at a timeout.
     Postponed,
 }

@@ -4,6 +4,7 @@ use crate::{
     consumer::Consumer,
     driver::Connection,
     error::Error,
+    lost::leave_demoted,
     message::Message,
     outcome::Outcome,
     run::{Handle, HandlerFuture, Run, one_by_one},
@@ -22,6 +23,9 @@ impl Consumer {
     ///   is a dead letter, and you get an outcome.
     /// - You also get an outcome if the handler returns [`Message::failed_permanently`] or
     ///   [`Message::postponed`].
+    /// - If the handler's connection is lost, you get an error. Repeat the message with this consumer
+    ///   and a new connection, and that call records the failure.
+    /// - A pool's connection that refuses to write (25006) is closed, so that the pool replaces it.
     /// - With [`sequence`](Self::sequence), the handler also gets the messages that this one has
     ///   released, each in its own transaction.
     ///
@@ -63,12 +67,14 @@ impl Consumer {
         F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
     {
         let handler = one_by_one::<C::Driver, _>(handler);
+        let message = message.as_stored();
         let mut run = Run::new(self, self.level(), connection.driver(), handler);
-        let outcome = run.one(&run.level.delivery(self, message)).await?;
-        if let Some(instance) = outcome.released {
+        let result = run.one(&run.level.delivery(self, &message)).await;
+        if let Some(instance) = result.as_ref().ok().and_then(|it| it.released) {
             run.drain(instance).await;
         }
-        Ok(outcome)
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
     }
 
     /// Processes many messages in one transaction, for example all that a broker returned at once.
@@ -81,6 +87,7 @@ impl Consumer {
     /// message: the one that the handler names with [`Message::failed`], or else the one that still
     /// fails after the batch was halved repeatedly, left half first. The others are processed again.
     /// A batch that deadlocks is halved at once. To avoid that, lock your rows in one order first.
+    /// If a batch loses its connection in the handler, its messages run one by one when you repeat it.
     ///
     /// Returns a result for each message, in the same order, as [`process`](Self::process) does.
     ///
@@ -112,6 +119,7 @@ impl Consumer {
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
     {
+        let messages: Vec<_> = messages.iter().map(Message::as_stored).collect();
         let mut run = Run::new(self, self.level(), connection.driver(), handler);
         let batch: Vec<_> = messages
             .iter()
@@ -119,6 +127,8 @@ impl Consumer {
             .collect();
         let results = run.batch(&batch).await;
         run.drain_contexts(&batch, &results).await;
+        let mut errors = results.iter().filter_map(|it| it.as_ref().err());
+        leave_demoted(connection, errors.find(|it| it.is_read_only())).await;
         results
     }
 }

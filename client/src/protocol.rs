@@ -8,7 +8,7 @@ use crate::{
     consumer::Consumer,
     delivery::Delivery,
     driver::Driver,
-    error::{Error, with_causes},
+    error::Error,
     inbox::{
         call::{Call, Recorded, Retries},
         protocol::{self as calls, Polled, Scope},
@@ -18,8 +18,8 @@ use crate::{
     run::{Failure, HandlerFuture, Level, Run},
 };
 
-/// How long a message waits whose take has timed out.
-const DELAY_AFTER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a message waits whose take has failed.
+const DELAY_AFTER_TAKE: Duration = Duration::from_secs(1);
 
 /// `inbox_take` and `inbox_record_failure`. A stored message decides about its redeliveries.
 pub(crate) struct Protocol;
@@ -95,42 +95,19 @@ impl<D: Driver> Level<D> for Protocol {
     ) -> BoxFuture<'f, Result<Outcome, Error>> {
         Box::pin(async move {
             let failure = match &error {
-                Error::Database(source) if may_be_invalid(&error) || is_contention(&error) => {
-                    Failure::new(&with_causes(source), error.sqlstate())
-                }
-                // The take has timed out, so no handler has run.
-                Error::Database(_) if error.sqlstate() == Some("57014") => {
-                    return Self
-                        .postpone(consumer, connection, delivery, DELAY_AFTER_TIMEOUT)
-                        .await;
-                }
+                Error::Database(source) if !error.needs_new_connection() => Failure::of(source),
                 _ => return Err(error),
             };
-            let outcome = consumer
-                .record_failure(&Self, connection, delivery, failure)
+            // No handler has run, so this uses no attempt. It also dead-letters an invalid message.
+            let outcome = Self
+                .postpone(consumer, connection, delivery, DELAY_AFTER_TAKE)
                 .await?;
-            Ok(outcome.unwrap_or(Outcome::new(Status::NotTaken)))
+            Ok(match outcome.status {
+                Status::DeadLetter => Outcome::dead_letter(&failure.text),
+                _ => outcome,
+            })
         })
     }
-}
-
-/// The id, type, context or position is too long, missing, not a text or not valid. A wrong setting
-/// of the inbox raises other errors of class 22.
-pub(crate) fn is_invalid(error: &Error) -> bool {
-    matches!(
-        error.sqlstate(),
-        Some("22001" | "22004" | "22021" | "22023")
-    )
-}
-
-/// An undeclared type and an undeclared sequence share 42704. `inbox_record_failure` tells them apart.
-pub(crate) fn may_be_invalid(error: &Error) -> bool {
-    is_invalid(error) || error.sqlstate() == Some("42704")
-}
-
-/// Whether another transaction was in the way. The inbox then ends the lease, and counts no attempt.
-fn is_contention(error: &Error) -> bool {
-    matches!(error.sqlstate(), Some("40001" | "40P01" | "55P03"))
 }
 
 /// A stored message on which this process has a lease.
@@ -152,7 +129,7 @@ impl Leased {
     }
 
     pub(crate) fn delivery(&self) -> Delivery<'_, 'static> {
-        let mut delivery = Delivery::polled(&self.message);
+        let mut delivery = Delivery::leased(&self.message);
         delivery.context.take_if(|_| !self.is_ordered);
         delivery
     }

@@ -5,12 +5,13 @@ use std::slice;
 use crate::{
     consumer::{Consumer, Kind},
     delivery::BATCH_LIMIT,
-    driver::Connection,
+    driver::{Connection, Driver},
     error::Error,
     inbox::protocol::put_all,
+    lost::leave_demoted,
     message::Message,
     outcome::Status,
-    protocol::may_be_invalid,
+    run::Failure,
 };
 
 impl Consumer {
@@ -43,7 +44,17 @@ impl Consumer {
     where
         C: Connection<P>,
     {
-        let (level, connection) = (self.level(), connection.driver());
+        let result = self.store_all(connection.driver(), messages).await;
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
+    }
+
+    async fn store_all<D: Driver>(
+        &self,
+        connection: &mut D,
+        messages: &[Message<'_>],
+    ) -> Result<Vec<bool>, Error> {
+        let level = self.level();
         let deliveries: Vec<_> = messages.iter().map(|it| level.delivery(self, it)).collect();
         let batch = Vec::from_iter(&deliveries);
         let mut parts: Vec<_> = batch.chunks(BATCH_LIMIT).rev().collect();
@@ -59,8 +70,12 @@ impl Consumer {
                     return Err(self.classify(error));
                 }
                 Err(error) if part.len() == 1 => {
-                    let outcome = self.record(level, connection, part[0], error).await?;
-                    are_new.push(outcome.status == Status::DeadLetter);
+                    let failure = Failure::new(&error.to_string());
+                    let outcome = self
+                        .record_failure(level, connection, part[0], failure)
+                        .await?;
+                    self.log(part[0], outcome.as_ref().ok_or(&error), error.sqlstate());
+                    are_new.push(outcome.is_none_or(|it| it.status == Status::DeadLetter));
                 }
                 Err(_) => parts.extend(part.chunks(part.len().div_ceil(2)).rev()),
             }
@@ -68,4 +83,11 @@ impl Consumer {
         self.wake.notify_one();
         Ok(are_new)
     }
+}
+
+/// A wrong configuration raises these errors too. `inbox_record_failure` tells the two apart.
+fn may_be_invalid(error: &Error) -> bool {
+    error
+        .sqlstate()
+        .is_some_and(|it| it.starts_with("22") || it == "42704")
 }

@@ -1,21 +1,21 @@
 //! Calls the handler, finds the message that failed, and records its failure.
 
 use std::{
-    any::Any,
     collections::{BTreeMap, BTreeSet},
-    panic::AssertUnwindSafe,
     time::Duration,
 };
 
-use futures_util::{FutureExt, future::BoxFuture};
-use tokio::time;
-use tracing::{Instrument, debug, error, info, info_span, warn};
+use futures_util::future::BoxFuture;
+use tokio::time::error::Elapsed;
+use tracing::{debug, error, info, warn};
 
 use crate::{
     consumer::Consumer,
     delivery::{BATCH_LIMIT, Delivery, without_nul},
-    driver::{Connection, Driver, Executor, Value},
+    driver::{Connection, Driver},
     error::{Conflicts, Error, HandlerError, Verdict, with_causes},
+    handler::handle,
+    lost::Loss,
     message::Message,
     outcome::{Outcome, Status, Work},
 };
@@ -82,18 +82,28 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(text: &str, sqlstate: Option<&str>) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         Self {
             text: text.chars().take(LONGEST_ERROR).collect(),
-            sqlstate: sqlstate.map(str::to_owned),
+            sqlstate: None,
             is_permanent: false,
         }
+    }
+
+    pub(crate) fn of(error: &HandlerError) -> Self {
+        let label = if error.is::<Elapsed>() {
+            "timeout: "
+        } else {
+            ""
+        };
+        Self::new(&format!("{label}{}", with_causes(error)))
     }
 }
 
 /// What is left to do for a batch. The numbers are places in the batch.
 enum Step {
     Attempt(Vec<usize>),
+    Alone(usize),
     Record(usize, Error),
 }
 
@@ -136,10 +146,17 @@ where
 
     /// Processes a message, or records its failure.
     pub(crate) async fn one(&mut self, delivery: &Delivery<'_, 'm>) -> Result<Outcome, Error> {
-        match self.attempt(&[delivery]).await {
-            Ok(mut outcomes) => Ok(outcomes.swap_remove(0)),
-            Err(error) => self.record(delivery, error).await,
-        }
+        let loss = self.consumer.losses.take(delivery);
+        let is_repeat = loss.is_some();
+        let error = match loss {
+            Some(Loss::Unrecorded(failure)) => Error::handler(failure),
+            Some(Loss::Suspected) | None => match self.attempt(&[delivery]).await {
+                Ok(mut outcomes) => return Ok(outcomes.swap_remove(0)),
+                Err(error) => error,
+            },
+        };
+        let result = self.record(delivery, error).await;
+        result.inspect_err(|it| self.consumer.remember(delivery, it, is_repeat))
     }
 
     /// Processes messages in one transaction, or in several if some of them fail.
@@ -151,8 +168,13 @@ where
         if self.consumer.sorts_batches {
             all.sort_by_key(|&place| &batch[place].message.context);
         }
-        let mut steps = vec![Step::Attempt(all)];
+        let mut steps = if self.consumer.losses.has_any_of(batch) {
+            all.into_iter().rev().map(Step::Alone).collect()
+        } else {
+            vec![Step::Attempt(all)]
+        };
         let mut results = BTreeMap::new();
+        let mut has_handler_failed = false;
         // The contexts of messages that were neither processed nor stored. The inbox does not know
         // of those, so it would let later ones overtake.
         let mut stuck = BTreeSet::new();
@@ -163,7 +185,7 @@ where
                     .as_ref()
                     .is_some_and(|it| stuck.contains(it))
             };
-            match step {
+            let (place, result) = match step {
                 Step::Attempt(mut places) => {
                     places.retain(|&place| !is_stuck(place));
                     let part: Vec<_> = places.iter().map(|&place| &batch[place]).collect();
@@ -171,21 +193,34 @@ where
                         Ok(done) => {
                             results.extend(places.into_iter().zip(done.into_iter().map(Ok)))
                         }
-                        Err(error) => steps.extend(split(batch, &places, error).into_iter().rev()),
+                        Err(error) => {
+                            has_handler_failed |=
+                                matches!(error, Error::Handler { .. } | Error::CommitUnknown(_));
+                            steps.extend(split(batch, &places, error).into_iter().rev());
+                        }
                     }
+                    continue;
                 }
-                Step::Record(place, _) if is_stuck(place) => {}
+                Step::Alone(place) | Step::Record(place, _) if is_stuck(place) => continue,
+                Step::Alone(place) => (place, self.one(&batch[place]).await),
                 Step::Record(place, error) => {
                     let result = self.record(&batch[place], error).await;
-                    if let Err(error) = &result
-                        && !error.is_stored()
-                        && !matches!(error, Error::InvalidMessage(_))
-                    {
-                        stuck.extend(&batch[place].context);
-                    }
-                    results.insert(place, result);
+                    let remember = |it: &Error| self.consumer.remember(&batch[place], it, false);
+                    (place, result.inspect_err(remember))
                 }
+            };
+            if let Err(error) = &result
+                && !error.is_stored()
+                && !matches!(error, Error::InvalidMessage(_))
+            {
+                stuck.extend(&batch[place].context);
             }
+            results.insert(place, result);
+        }
+        // Without a connection, the search has not found the cause. One message stands for the batch.
+        let is_lost = |it: &Result<_, _>| it.as_ref().is_err_and(Error::needs_new_connection);
+        if has_handler_failed && let Some((&place, _)) = results.iter().find(|it| is_lost(it.1)) {
+            self.consumer.losses.add(&batch[place], Loss::Suspected);
         }
         let held_back = || {
             Err(Error::database(
@@ -232,7 +267,7 @@ where
         let taken: Vec<_> = part
             .iter()
             .zip(&outcomes)
-            .filter_map(|(it, outcome)| (outcome.status == Status::Processed).then_some(it.message))
+            .filter_map(|(it, outcome)| (outcome.status == Status::Processed).then_some(*it))
             .collect();
         if taken.is_empty() {
             work.commit().await?;
@@ -240,7 +275,7 @@ where
             handle(self.consumer, work, &mut self.handler, &taken).await?;
         }
         for (delivery, outcome) in part.iter().zip(&outcomes) {
-            self.consumer.log(delivery.message, Ok(outcome));
+            self.consumer.log(delivery, Ok(outcome), None);
         }
         Ok(outcomes)
     }
@@ -296,46 +331,6 @@ fn halves(part: &[usize]) -> [Step; 2] {
     [left, right].map(|half| Step::Attempt(half.to_vec()))
 }
 
-/// Calls the handler in an open transaction and commits.
-pub(crate) async fn handle<'m, D, F>(
-    consumer: &Consumer,
-    mut work: Work<'_, D>,
-    handler: &mut F,
-    messages: &[&Message<'m>],
-) -> Result<Outcome, Error>
-where
-    D: Driver,
-    F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
-{
-    if let Some(limit) = consumer.timeout {
-        // A statement goes on when its future is dropped, and the connection waits for it.
-        let milliseconds = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
-        let limit = Value::Text(Some(milliseconds.max(1).to_string().into()));
-        let set = "SELECT pg_catalog.set_config('statement_timeout', $1, true)".to_owned();
-        work.handle().query(set, vec![limit]).await?;
-    }
-    let (count, id) = (messages.len(), &*messages[0].id);
-    let span = info_span!("handler", consumer = consumer.name, count, id);
-    let future = async { handler(work.handle(), messages).await };
-    // After a panic, the transaction is rolled back.
-    let future = AssertUnwindSafe(future).catch_unwind().instrument(span);
-    let result = match consumer.timeout {
-        Some(limit) => time::timeout(limit, future).await,
-        None => Ok(future.await),
-    };
-    let failure = match result {
-        Ok(Ok(Ok(()))) => match work.commit().await {
-            // COMMIT failed, for example because of a deferred constraint.
-            Err(Error::Database(source)) => source,
-            result => return result,
-        },
-        Ok(Ok(Err(error))) => error,
-        Ok(Err(panic)) => format!("panic: {}", panic_text(&*panic)).into(),
-        Err(elapsed) => elapsed.into(),
-    };
-    Err(Error::handler(failure))
-}
-
 fn as_ascii(text: &str) -> String {
     let escape = |it: char| {
         if it.is_ascii() {
@@ -345,12 +340,6 @@ fn as_ascii(text: &str) -> String {
         }
     };
     text.chars().map(escape).collect()
-}
-
-fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("unknown reason")
 }
 
 impl Consumer {
@@ -378,10 +367,7 @@ impl Consumer {
         error: Error,
     ) -> Result<Outcome, Error> {
         let (_, error) = error.split_name();
-        let sqlstate = error
-            .sqlstate()
-            .filter(|_| !self.counts_conflicts)
-            .map(str::to_owned);
+        let sqlstate = error.sqlstate().map(str::to_owned);
         let result = match error {
             Error::Handler { source, .. } => {
                 let recorded = match Verdict::of(&source) {
@@ -391,10 +377,11 @@ impl Consumer {
                         .map(Some),
                     verdict => {
                         let is_permanent = verdict.is_some();
-                        let sqlstate = sqlstate.as_deref().filter(|_| !is_permanent);
+                        let excuses_conflicts = !is_permanent && !self.counts_conflicts;
                         let failure = Failure {
                             is_permanent,
-                            ..Failure::new(&with_causes(&source), sqlstate)
+                            sqlstate: sqlstate.clone().filter(|_| excuses_conflicts),
+                            ..Failure::of(&source)
                         };
                         self.record_failure(level, connection, delivery, failure)
                             .await
@@ -411,7 +398,7 @@ impl Consumer {
             }
             error => level.set_aside(self, connection, delivery, error).await,
         };
-        self.log(delivery.message, result.as_ref());
+        self.log(delivery, result.as_ref(), sqlstate.as_deref());
         result
     }
 
@@ -437,14 +424,21 @@ impl Consumer {
         }
     }
 
-    /// Logs the result for a message. Does not log error texts, because they may quote the payload.
-    pub(crate) fn log(&self, message: &Message<'_>, result: Result<&Outcome, &Error>) {
-        let (consumer, message_type, id) = (&*self.name, &*message.message_type, &*message.id);
+    /// Logs the result for a message, and the SQLSTATE of the error that has led to it. Does not log
+    /// error texts, because they may quote the payload.
+    pub(crate) fn log(
+        &self,
+        delivery: &Delivery<'_, '_>,
+        result: Result<&Outcome, &Error>,
+        sqlstate: Option<&str>,
+    ) {
+        let (consumer, message_type, id) =
+            (&*self.name, &*delivery.message.message_type, &*delivery.id);
         match result.map(|outcome| outcome.status) {
             Ok(status @ (Status::Rejected | Status::DeadLetter)) => {
-                error!(consumer, message_type, id, ?status, "dead letter");
+                error!(consumer, message_type, id, ?status, sqlstate, "dead letter");
             }
-            Ok(Status::Postponed) => info!(consumer, message_type, id, "postponed"),
+            Ok(Status::Postponed) => info!(consumer, message_type, id, sqlstate, "postponed"),
             Ok(status) => debug!(consumer, message_type, id, ?status, "done"),
             Err(Error::Handler {
                 record_error: Some(error),

@@ -7,6 +7,7 @@ use crate::{
     driver::Connection,
     error::Error,
     inbox::protocol::Scope,
+    lost::leave_demoted,
     message::Message,
     protocol::{BATCH_SIZE, Protocol, Swept},
     run::{Handle, HandlerFuture, Run, one_by_one},
@@ -31,7 +32,9 @@ impl Consumer {
     {
         let handler = one_by_one::<C::Driver, _>(handler);
         let mut run = Run::new(self, &Protocol, connection.driver(), handler);
-        run.sweep(1, Scope::All).await
+        let result = run.sweep(1, Scope::All).await;
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
     }
 
     /// Does the same as [`sweep`](Self::sweep) with up to 100 messages in each transaction. The
@@ -50,7 +53,9 @@ impl Consumer {
         F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
     {
         let mut run = Run::new(self, &Protocol, connection.driver(), handler);
-        run.sweep(BATCH_SIZE, Scope::All).await
+        let result = run.sweep(BATCH_SIZE, Scope::All).await;
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
     }
 
     /// Calls [`sweep`](Self::sweep) at the [`poll_interval`](Self::poll_interval) until the token of
@@ -62,17 +67,15 @@ impl Consumer {
     pub async fn sweep_until_stopped<'m, C, P, F>(
         &self,
         connection: &mut C,
-        handler: F,
+        mut handler: F,
     ) -> Result<Swept, Error>
     where
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
     {
-        let handler = one_by_one::<C::Driver, _>(handler);
-        let mut run = Run::new(self, &Protocol, connection.driver(), handler);
         let mut total = Swept::default();
         while !self.stop.is_cancelled() {
-            let swept = run.sweep(1, Scope::All).await?;
+            let swept = self.sweep(connection, &mut handler).await?;
             total.add(swept);
             if !swept.more {
                 self.stop

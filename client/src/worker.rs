@@ -20,7 +20,9 @@ use crate::{
     driver::{Connection, Driver},
     error::{Error, HandlerError},
     inbox::protocol::Scope,
+    lost::{leave_demoted, unrecorded},
     message::Message,
+    outcome::Outcome,
     protocol::{Leased, Protocol, Swept},
     run::{Handle, HandlerFuture, Run, one_by_one},
 };
@@ -33,9 +35,11 @@ impl Consumer {
     ///
     /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
     /// the pool needs more than `concurrency` connections if others share it. While the database is
-    /// down, the workers log a warning and try again. A message that was interrupted comes back after
-    /// its [`lease`](Self::lease), and no other handler starts until it has finished or has run for
-    /// another lease.
+    /// down, the workers log a warning and try again. They close connections to a demoted primary.
+    ///
+    /// If a handler loses its connection, its failure is recorded on a new one. If there is none, the
+    /// message comes back after its [`lease`](Self::lease), and no other handler starts until it has
+    /// finished or has run for another lease.
     ///
     /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
     ///
@@ -75,18 +79,29 @@ impl Consumer {
             return Err(Error::database("the concurrency must be at least 1"));
         }
         let team = Team::new(self);
+        let connect = || async { connect().await.map_err(Error::database) };
         let worker = |_| async {
             let mut swept = Swept::default();
             let wake_up = || async {
                 team.sleep().await;
-                connect().await.map_err(Error::database)
+                connect().await
             };
             while let Some(connection) = team.stop.run_until_cancelled(wake_up()).await {
-                let result = match connection {
-                    Ok(mut it) => team.serve(it.driver(), &handler, &mut swept).await,
-                    Err(error) => Err(error),
+                let shift = async {
+                    let mut connection = connection?;
+                    let served = team.serve(connection.driver(), &handler, &mut swept).await;
+                    leave_demoted(&mut connection, served.as_ref().err()).await;
+                    // The pool may have room for no other.
+                    drop(connection);
+                    if let Some(interrupted) = served?
+                        && let Some(connection) = team.stop.run_until_cancelled(connect()).await
+                    {
+                        let mut connection = connection?;
+                        swept.count(team.record(connection.driver(), interrupted).await)?;
+                    }
+                    Ok(())
                 };
-                result.or_else(|error| team.survive(error))?;
+                shift.await.or_else(|error| team.survive(error))?;
             }
             Ok(swept)
         };
@@ -99,6 +114,9 @@ impl Consumer {
         Ok(total)
     }
 }
+
+/// A message whose connection was lost, and the failure that is left to record.
+struct Interrupted(Leased, HandlerError);
 
 /// The state that the workers share.
 struct Team<'c> {
@@ -130,13 +148,13 @@ impl<'c> Team<'c> {
         _ = time::timeout(self.consumer.poll_interval, self.consumer.wake.notified()).await;
     }
 
-    /// Processes messages until a poll has none for this worker.
+    /// Processes messages until a poll has none for this worker, or one is interrupted.
     async fn serve<'m, D, F>(
         &self,
         connection: &mut D,
         handler: &F,
         swept: &mut Swept,
-    ) -> Result<(), Error>
+    ) -> Result<Option<Interrupted>, Error>
     where
         D: Driver,
         F: for<'t> Fn(D::Handle<'t>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
@@ -155,25 +173,47 @@ impl<'c> Team<'c> {
                 *shares = self.poll(run.connection, hungry).await?;
             }
             let Some(polled) = shares.pop_front().flatten() else {
-                return Ok(());
+                return Ok(None);
             };
             if self.stop.is_cancelled() {
                 drop(shares);
-                return self.consumer.give_back(run.connection, &[polled]).await;
+                self.consumer.give_back(run.connection, &[polled]).await?;
+                return Ok(None);
             }
-            let delivery = polled.delivery();
-            let mut handling = pin!(run.one(&delivery));
-            // A crash would now count against this message, so no other handler may start. The lease
-            // limits that, or a handler that hangs would stop them all.
-            if polled.is_alone
-                && let Ok(result) = time::timeout(self.consumer.lease, &mut handling).await
-            {
-                swept.count(result)?;
-                continue;
+            let result = {
+                let delivery = polled.delivery();
+                let mut handling = pin!(run.one(&delivery));
+                // A crash would now count against this message, so no other handler may start. The
+                // lease limits that, or a handler that hangs would stop them all.
+                if polled.is_alone
+                    && let Ok(result) = time::timeout(self.consumer.lease, &mut handling).await
+                {
+                    result
+                } else {
+                    drop(shares);
+                    handling.await
+                }
+            };
+            if let Some(failure) = result.as_ref().err().and_then(unrecorded) {
+                return Ok(Some(Interrupted(polled, failure)));
             }
-            drop(shares);
-            swept.count(handling.await)?;
+            swept.count(result)?;
         }
+    }
+
+    async fn record<D: Driver>(
+        &self,
+        connection: &mut D,
+        Interrupted(polled, failure): Interrupted,
+    ) -> Result<Outcome, Error> {
+        let (delivery, error) = (polled.delivery(), Error::handler(failure));
+        let result = self
+            .consumer
+            .record(&Protocol, connection, &delivery, error)
+            .await;
+        // The last poll was not empty.
+        self.consumer.wake.notify_one();
+        result
     }
 
     async fn poll<D: Driver>(
@@ -192,13 +232,7 @@ impl<'c> Team<'c> {
 
     /// Logs an error that may pass. Stops all workers and returns the error if it cannot.
     fn survive(&self, error: Error) -> Result<(), Error> {
-        let cause = match &error {
-            Error::Handler {
-                record_error: Some(cause),
-                ..
-            } => cause,
-            error => error,
-        };
+        let cause = error.of_inbox().unwrap_or(&error);
         let (consumer, sqlstate) = (&*self.consumer.name, cause.sqlstate());
         // An invalid argument, a missing database or schema, a missing object or privilege.
         if matches!(

@@ -47,7 +47,12 @@ impl Driver for PgConnection {
     type Handle<'t> = &'t mut PgConnection;
 
     fn begin(&mut self) -> BoxFuture<'_, Result<Transaction<'_, Postgres>, Error>> {
-        Box::pin(async { Connection::begin(self).await.map_err(Error::database) })
+        Box::pin(async {
+            // A statement whose future was dropped, as at a timeout, has left its error unread, and
+            // BEGIN would report it. A broken connection fails again below.
+            _ = self.flush().await;
+            Connection::begin(self).await.map_err(Error::database)
+        })
     }
 
     fn handle<'t>(transaction: &'t mut Transaction<'_, Postgres>) -> &'t mut PgConnection {

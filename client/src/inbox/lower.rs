@@ -1,13 +1,13 @@
 //! Claims, and the lower level: functions that leave retries to the caller.
 
-use std::{borrow::Cow, time::Duration};
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::call::{Call, Recorded, Retries, interval, number, read_json, read_stored, text};
 use crate::{
-    delivery::{Delivery, headers, without_nul},
+    delivery::{Delivery, headers, identifier, without_nul},
     driver::{Row, Value},
     error::Error,
     message::{InstanceNumber, Message, RecordNumber},
@@ -20,7 +20,7 @@ use crate::{
 pub fn claim<'a>(consumer: &'a str, id: &'a str) -> Call<'a, bool> {
     Call::new(
         "SELECT @.inbox_claim($1, $2)::text",
-        [text(consumer), text(id)],
+        [text(consumer), text(identifier(id))],
         read_json,
     )
 }
@@ -41,14 +41,14 @@ pub enum TryClaim {
 pub fn try_claim<'a>(consumer: &'a str, id: &'a str) -> Call<'a, TryClaim> {
     Call::new(
         "SELECT pg_catalog.to_json(@.inbox_try_claim($1, $2))::text",
-        [text(consumer), text(id)],
+        [text(consumer), text(identifier(id))],
         read_json,
     )
 }
 
 /// Claims many messages for a plain consumer. Returns a value for each id, in the same order.
 pub fn claim_batch<'a>(consumer: &'a str, ids: &[impl AsRef<str>]) -> Call<'a, Vec<bool>> {
-    let ids: Vec<&str> = ids.iter().map(AsRef::as_ref).collect();
+    let ids: Vec<_> = ids.iter().map(|it| identifier(it.as_ref())).collect();
     Call::new(
         "SELECT pg_catalog.to_json(@.inbox_claim_batch(
              $1, ARRAY(SELECT pg_catalog.json_array_elements_text($2::json))))::text",
@@ -62,7 +62,11 @@ pub fn claim_batch<'a>(consumer: &'a str, ids: &[impl AsRef<str>]) -> Call<'a, V
 pub fn annotate<'a>(consumer: &'a str, id: &'a str, attributes: &Json) -> Call<'a, bool> {
     Call::new(
         "SELECT @.inbox_annotate($1, $2, $3::jsonb)::text",
-        [text(consumer), text(id), text(attributes.to_string())],
+        [
+            text(consumer),
+            text(identifier(id)),
+            text(attributes.to_string()),
+        ],
         read_json,
     )
 }
@@ -91,7 +95,7 @@ pub struct Known {
 pub fn lookup<'a>(consumer_or_type: &'a str, id: &'a str) -> Call<'a, Vec<Known>> {
     Call::new(
         "SELECT COALESCE(pg_catalog.json_agg(k), '[]')::text FROM @.inbox_lookup($1, $2) AS k",
-        [text(consumer_or_type), text(id)],
+        [text(identifier(consumer_or_type)), text(identifier(id))],
         read_json,
     )
 }
@@ -100,7 +104,7 @@ pub fn lookup<'a>(consumer_or_type: &'a str, id: &'a str) -> Call<'a, Vec<Known>
 pub fn sequence<'a>(name: &'a str, context: &'a str) -> Call<'a, InstanceNumber> {
     Call::new(
         "SELECT @.inbox_sequence($1, $2)::text",
-        [text(name), text(context)],
+        [text(name), text(identifier(context))],
         read_json,
     )
 }
@@ -112,7 +116,7 @@ pub(crate) fn sequence_of(message_type: &str) -> Call<'_, String> {
         "SELECT pg_catalog.to_json(COALESCE(
              (SELECT t.sequence_name FROM @.sequence_message_type AS t WHERE t.message_type = $1),
              $1))::text",
-        [text(message_type)],
+        [text(identifier(message_type))],
         read_json,
     )
 }
@@ -172,9 +176,9 @@ fn receive_with<'a>(message: &'a Message<'_>, wait: &'static str) -> Call<'a, Re
         "SELECT pg_catalog.to_json(r)::text FROM @.inbox_receive(
              $1, $2, $3, $4, $5, $6::jsonb, $7::bigint, $8::boolean) AS r",
         [
-            text(&*message.message_type),
-            text(&*message.id),
-            Value::Text(message.context.as_deref().map(Cow::Borrowed)),
+            text(identifier(&message.message_type)),
+            text(identifier(&message.id)),
+            Value::Text(message.context.as_deref().map(identifier)),
             Value::Bytes(message.nullable_payload()),
             Value::Bytes(message.key.as_deref()),
             Value::Text(headers(&message.headers)),
@@ -248,8 +252,8 @@ pub fn fail<'a>(
         "SELECT @.inbox_fail(
              $1, $2, $3::bigint, $4, $5::interval, $6, $7, $8::jsonb, $9::bigint)::text",
         [
-            text(&*message.message_type),
-            text(&*message.id),
+            text(identifier(&message.message_type)),
+            text(identifier(&message.id)),
             number(instance.map(|instance| instance.0)),
             text(without_nul(error)),
             interval(retry_after),

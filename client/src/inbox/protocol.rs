@@ -9,7 +9,7 @@ use crate::{
     delivery::{BATCH_LIMIT, Delivery, without_nul},
     driver::{Row, Value},
     error::Error,
-    message::Message,
+    message::{Message, PolledBy},
 };
 
 /// Returns the arguments for [`Delivery::scalars`].
@@ -52,10 +52,9 @@ fn for_each<'a>(
 ///
 /// If this call or your code fails, roll back and run [`record_failure`].
 ///
-/// The content of a message from [`poll`] is not sent back. To pass such a message to another
-/// consumer, set its [`record`](Message::record) to `None`.
+/// The content of a message from this consumer's [`poll`] is not sent back.
 pub fn take<'a>(consumer: &'a str, message: &'a Message<'_>) -> Call<'a, bool> {
-    let delivery = Delivery::polled(message);
+    let delivery = Delivery::to(consumer, message);
     let sql = format!("SELECT @.inbox_take({})::text", arguments(&delivery));
     Call::new(sql, delivery.scalars(consumer), read_json)
 }
@@ -133,7 +132,7 @@ pub fn record_failure<'a>(
 ) -> Call<'a, Recorded> {
     record_failure_of(
         consumer,
-        &Delivery::polled(message),
+        &Delivery::to(consumer, message),
         error,
         sqlstate,
         retries,
@@ -166,7 +165,7 @@ pub fn postpone<'a>(
     message: &'a Message<'_>,
     delay: Duration,
 ) -> Call<'a, Recorded> {
-    postpone_of(consumer, &Delivery::polled(message), delay)
+    postpone_of(consumer, &Delivery::to(consumer, message), delay)
 }
 
 pub(crate) fn postpone_of<'a>(
@@ -234,7 +233,7 @@ pub(crate) fn poll_in<'a>(
         "SELECT pg_catalog.json_build_object(
                  'record', m.message_id, 'message_type', COALESCE(m.type, $1), 'id', m.id,
                  'context', m.context, 'position', m.\"position\", 'headers', m.headers,
-                 'attempts', m.attempts, 'extra', m.alone)::text,
+                 'attempts', m.attempts, 'extra', pg_catalog.json_build_array(m.alone, $1))::text,
              m.payload, m.message_key
          FROM @.inbox_poll(
              $1, $2::integer, $3::interval, $4::integer, $5::interval, $6, $7::integer) AS m",
@@ -252,6 +251,7 @@ pub(crate) fn poll_in<'a>(
 }
 
 fn read_polled(row: Row) -> Result<Polled, Error> {
-    let (message, is_alone) = read_stored(row)?;
+    let (mut message, (is_alone, consumer)) = read_stored(row)?;
+    message.polled_by = PolledBy(consumer);
     Ok(Polled { message, is_alone })
 }

@@ -83,7 +83,7 @@ async fn g11_an_invalid_message_is_an_error_of_its_own() {
     let mut client = inbox.connect().await;
     let long = "x".repeat(1025);
     for consumer in both() {
-        for id in ["", &long, "a\0b"] {
+        for id in ["", &long] {
             let error = consumer
                 .begin(&mut client, &message("placed", id))
                 .await

@@ -135,6 +135,15 @@ async fn the_inbox_can_be_installed_by_several_processes_at_once() {
     );
 }
 
+/// An old service starts after the database was upgraded.
+#[tokio::test(flavor = "multi_thread")]
+async fn install_leaves_a_newer_inbox_as_it_is() {
+    let inbox = Inbox::empty();
+    inbox.execute(&include_str!("../../inbox.sql").replace(env!("CARGO_PKG_VERSION"), "99.0.0"));
+    inbox::install(&mut inbox.connect().await).await.unwrap();
+    assert_eq!(inbox.value::<String>("SELECT inbox_version()"), "99.0.0");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn g14_a_named_schema_need_not_be_in_the_search_path() {
     let inbox = Inbox::empty();

@@ -6,7 +6,7 @@ use inbox_test_support::cluster;
 use sequential_inbox_client::{Consumer, Message, inbox};
 use tokio::task::block_in_place;
 
-use crate::setting::{Inbox, all, connect, message, write};
+use crate::setting::{Inbox, all, connect, message, write, write_all};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_setting_may_have_its_largest_value() {
@@ -43,6 +43,72 @@ async fn every_setting_may_have_its_largest_value() {
         let fail = inbox::fail(&message, None, "no", Some(Duration::MAX));
         assert!(fail.run(&transaction).await.unwrap());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ids_and_contexts_with_nul_stay_different_in_a_batch() {
+    for consumer in all() {
+        let inbox = Inbox::new();
+        let mut client = inbox.connect().await;
+        let messages = ["a\0b", "a\u{fffd}b", "\0"].map(|it| message("placed", it).context(it));
+        let mut calls = 0;
+        let results = consumer.process_batch(&mut client, &messages[..2], |tx, seen| {
+            calls += 1;
+            // It names the message as the caller has it.
+            let error = (calls == 1).then(|| messages[0].failed("no"));
+            Box::pin(async move { error.map_or(Ok(()), Err).and(write_all(tx, seen).await) })
+        });
+        assert!(results.await[0].as_ref().unwrap_err().is_stored());
+        assert_eq!(calls, 2);
+        assert!(consumer.put(&mut client, &messages[2]).await.unwrap());
+
+        inbox.make_due();
+        let sweep = consumer.sweep(&mut client, |tx, it| {
+            assert_eq!(it.context.as_ref(), Some(&it.id));
+            Box::pin(write(tx, it))
+        });
+        assert_eq!(sweep.await.unwrap().processed, 2);
+        let results = consumer.process_batch(&mut client, &messages, write_all);
+        assert!(results.await.iter().all(Result::is_ok));
+        let mut ledger = inbox.ledger();
+        ledger.sort();
+        assert_eq!(ledger, [r"\x00", r"\x610062", "a\u{fffd}b"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_calls_of_the_lower_level_agree_on_an_id_with_nul() {
+    let inbox = Inbox::new();
+    let mut client = inbox.connect().await;
+    let tx = client.transaction().await.unwrap();
+    assert!(inbox::claim("billing", "\0").run(&tx).await.unwrap());
+    let claims = inbox::claim_batch("billing", &["\0", r"\x00", "\u{fffd}"]).run(&tx);
+    assert_eq!(claims.await.unwrap(), [false, false, true]);
+    let claim = inbox::try_claim("billing", "\0").run(&tx);
+    assert_eq!(claim.await.unwrap(), inbox::TryClaim::Duplicate);
+    assert!(
+        inbox::annotate("billing", "\0", &serde_json::json!({}))
+            .run(&tx)
+            .await
+            .unwrap()
+    );
+
+    let early = message("paid", "\0").context("\0");
+    let received = inbox::receive(&early).run(&tx).await.unwrap();
+    let instance = inbox::sequence("orders", "\0").run(&tx).await.unwrap();
+    assert_eq!(received.instance, Some(instance));
+    assert_eq!(inbox::lookup("paid", "\0").run(&tx).await.unwrap().len(), 1);
+    let failed = message("\0", "\0");
+    assert!(
+        inbox::fail(&failed, None, "no", None)
+            .run(&tx)
+            .await
+            .unwrap()
+    );
+    assert_eq!(
+        inbox::lookup("\0", "\0").run(&tx).await.unwrap()[0].state,
+        "FAILED"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

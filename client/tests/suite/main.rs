@@ -14,6 +14,7 @@ mod examples;
 mod failures;
 mod limits;
 mod log;
+mod lost;
 mod order;
 mod protocol;
 mod round_trips;

@@ -69,6 +69,35 @@ async fn a_lock_timeout_is_no_attempt() {
     assert_eq!(inbox.count("sequenced_message WHERE attempts = 0"), 1);
 }
 
+/// As a recorded failure, the sixth conflict in a row would use one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_take_never_uses_an_attempt() {
+    let inbox = Inbox::with_stream();
+    inbox.execute(
+        "CREATE SCHEMA broken;
+         CREATE FUNCTION broken.inbox_take(
+             text, text, text, payload bytea = '', type text = '', \"position\" bigint = 0,
+             message_key bytea = '', headers jsonb = '0', payload_text text = '')
+         RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RAISE USING ERRCODE = $2; END'",
+    );
+    let mut client = inbox.connect().await;
+    let path =
+        "SELECT set_config('search_path', 'broken, ' || current_setting('search_path'), false)";
+    client.batch_execute(path).await.unwrap();
+    let consumer = Consumer::new("stream").give_up_after(1);
+    for sqlstate in ["55P03", "53200"] {
+        let message = message("stream", sqlstate).context(sqlstate);
+        for _ in 0..7 {
+            assert_eq!(
+                status(&consumer, &mut client, &message).await,
+                Status::Postponed
+            );
+            inbox.make_due();
+        }
+    }
+    assert_eq!(inbox.count("sequenced_message WHERE attempts = 0"), 2);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn g8_invalid_messages_become_dead_letters_and_block_no_batch() {
     let long = "x".repeat(1025);

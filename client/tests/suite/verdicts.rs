@@ -1,6 +1,6 @@
 //! Handlers that ask for a dead letter or for a later time, and what they know of their message.
 
-use std::time::Duration;
+use std::{error, fmt, time::Duration};
 
 use sequential_inbox_client::{Consumer, HandlerError, Message, Status, inbox};
 use serde::Deserialize;
@@ -200,6 +200,59 @@ async fn a_message_knows_how_often_it_has_failed() {
         sweep.await.unwrap();
         assert_eq!(attempts, [0, 1, 1, 2, 3]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_polled_message_keeps_its_content_for_another_consumer_and_in_a_copy() {
+    let inbox = Inbox::new();
+    let mut client = inbox.connect().await;
+    let tx = client.transaction().await.unwrap();
+    let message = Message::new("placed", "evt-1", b"content");
+    inbox::put("billing", &message).run(&tx).await.unwrap();
+    let poll = inbox::poll("billing", 1, HOUR, inbox::Retries::default());
+    let polled = poll.run(&tx).await.unwrap().remove(0).message;
+    let mut copy = polled.clone();
+    copy.id = "evt-2".into();
+    for (consumer, message) in [("mailer", &polled), ("billing", &copy)] {
+        inbox::postpone(consumer, message, HOUR)
+            .run(&tx)
+            .await
+            .unwrap();
+    }
+    tx.commit().await.unwrap();
+    assert_eq!(
+        inbox.count("sequenced_message WHERE payload = 'content'"),
+        3
+    );
+}
+
+#[derive(Debug)]
+struct Cycle;
+
+impl fmt::Display for Cycle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("its own cause")
+    }
+}
+
+impl error::Error for Cycle {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(self)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_may_be_its_own_cause() {
+    let (inbox, message) = (Inbox::new(), message("placed", "evt-1"));
+    let (orders, mut client) = (
+        Consumer::new("orders").give_up_after(1),
+        inbox.connect().await,
+    );
+    let processing = orders.process(&mut client, &message, |_, _| {
+        Box::pin(async { Err(Cycle.into()) })
+    });
+    processing.await.unwrap();
+    assert_eq!(inbox.dead_letters(), ["evt-1|1|its own cause"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -158,13 +158,17 @@ async fn g3_workers_survive_a_database_crash_and_blame_no_message() {
     let (cluster, stop) = (block_in_place(start_cluster), CancellationToken::new());
     let inbox = Inbox::with_stream_in(block_in_place(|| Database::on(&cluster)));
     let _blocker = put_blocked(&inbox, 30, 6).await;
-    let workers = start(&consumer(&stop).give_up_after(1), inbox.pool(4));
+    let pool = inbox.pool(4);
+    let workers = start(&consumer(&stop).give_up_after(1), pool.clone());
     inbox.wait_for(4, BLOCKED);
     block_in_place(|| {
-        cluster
-            .stop_immediate()
-            .and_then(|()| cluster.start())
-            .unwrap()
+        cluster.stop_immediate().unwrap();
+        // A worker that got a new connection at once would record a failure.
+        wait_for("the workers to find the server down", || {
+            let status = pool.status();
+            (status.size == 0 && status.waiting == 0).then_some(())
+        });
+        cluster.start().unwrap();
     });
     inbox.wait_for(10, "ledger");
 

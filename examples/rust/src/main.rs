@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 /// Your business logic. Its writes commit together with the message's claim.
 async fn handle(tx: &Transaction<'_>, m: &Message<'_>) -> Result<(), HandlerError> {
     let sql = "INSERT INTO ledger (message_id, context, payload) VALUES ($1, $2, $3)";
-    tx.execute(sql, &[&m.id, &m.context, &m.payload]).await?;
+    let payload = (!m.is_tombstone).then_some(&m.payload);
+    tx.execute(sql, &[&m.id, &m.context, &payload]).await?;
     Ok(())
 }
 

@@ -43,6 +43,7 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
     drop(blocker);
 
     let ledger = wait_for("both messages", || {
+        database.execute("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE next_attempt_at > now() AND leased_until IS NULL");
         let ids: Vec<String> =
             database.value("SELECT ARRAY(SELECT message_id FROM ledger ORDER BY n)");
         (ids.len() > 1).then_some(ids)

@@ -40,7 +40,8 @@ pub fn server_log(database: &Database) -> Vec<String> {
         fs::read(cluster().log_path()).unwrap(),
         format!("{} ", database.name()),
     );
-    let log = String::from_utf8_lossy(&log);
+    // A statement can have several lines, and only the first has the prefix.
+    let log = String::from_utf8_lossy(&log).replace("\n\t", " ");
     let lines = log.lines().filter_map(|line| line.strip_prefix(&prefix));
     lines.map(str::to_owned).collect()
 }
