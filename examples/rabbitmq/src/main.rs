@@ -142,24 +142,38 @@ fn read(delivery: &Delivery) -> Message<'_> {
         properties.correlation_id(),
     ]
     .map(|property| property.as_ref().map_or("", |text| text.as_str()));
-    let mut message = Message::new(message_type, id, delivery.data.as_slice());
+    // AMQP has no NULL body, so an empty one stands for a tombstone.
+    let mut message = match delivery.data.as_slice() {
+        [] => Message::tombstone(message_type, id),
+        body => Message::new(message_type, id, body),
+    };
     // AMQP properties must be UTF-8, so a binary key needs a header.
     let headers = properties.headers().as_ref();
     message.context = match headers.and_then(|it| it.inner().get("key")) {
-        _ if !order.is_empty() => Some(order.replace('\0', r"\x00").into()),
-        Some(AMQPValue::ByteArray(key)) => Some(key.as_slice().escape_ascii().to_string().into()),
+        _ if !order.is_empty() => Some(order.into()),
+        Some(AMQPValue::ByteArray(key)) => Some(text(key.as_slice()).into()),
         _ => None,
     };
     message
+}
+
+/// Returns text as it is, and other bytes in hexadecimal. A lossy conversion would merge different keys.
+fn text(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes
+            .iter()
+            .fold(r"\x".to_owned(), |hex, it| hex + &format!("{it:02x}")),
+    }
 }
 
 /// Your business logic. No retry can cure a malformed payload, so it becomes a dead letter at once.
 fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
         let (mut orders, mut events, mut amounts) = (Vec::new(), Vec::new(), Vec::new());
-        for message in messages {
-            let amount = String::from_utf8_lossy(&message.payload).parse::<i64>();
-            amounts.push(amount.map_err(|it| message.failed_permanently(it))?);
+        // A tombstone has no amount to book.
+        for message in messages.iter().filter(|it| !it.is_tombstone) {
+            amounts.push(message.json::<i64>()?);
             orders.push(&message.context);
             events.push(&message.message_type);
         }
@@ -172,6 +186,7 @@ fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerF
 
 #[tokio::main]
 async fn main() -> Result<(), HandlerError> {
+    tracing_subscriber::fmt::init(); // The client logs each failure, without the payload.
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
     let pool = Pool::builder(manager).build()?;
     let broker = Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;

@@ -110,6 +110,7 @@ async fn each_delivery_is_booked_once_and_after_its_order() {
         ("order.placed", "order-1", "evt-1", "10"),
         ("order.placed", "order-4", "evt-3", "7"),
         ("order.new", "order-5", "undeclared", "1"),
+        ("order.placed", "order-6", "tombstone", ""),
         ("order.placed", "", "evt-4", "1"),
         ("order.placed", "\0\u{1}", "evt-5", "1"),
     ] {
@@ -124,7 +125,7 @@ async fn each_delivery_is_booked_once_and_after_its_order() {
     stop.cancel();
     running.await.unwrap().unwrap();
     let expected = [
-        "\\x00\u{1} order.placed",
+        "\\x0001 order.placed",
         "\\xff order.placed",
         "order-1 order.placed",
         "order-1 order.paid",
