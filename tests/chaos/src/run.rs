@@ -257,9 +257,10 @@ impl Run {
         let (mut left, mut since) = (0, Instant::now());
         while since.elapsed() < STUCK_AFTER {
             self.restart_consumers();
-            // A message can also have been given up because its consumers were killed too often.
+            // A message can also have been given up because its consumers or their connections were killed.
             self.database.execute(
-                "SELECT CASE WHEN last_error LIKE 'the lease expired%' THEN inbox_retry(id) ELSE inbox_skip(id) END
+                "SELECT CASE WHEN last_error ~ '^the lease expired|connection|^error communicating|still running'
+                     THEN inbox_retry(id) ELSE inbox_skip(id) END
                  FROM inbox_dead_letters",
             );
             match self.count_left() {
