@@ -165,6 +165,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_stat_reset(boolean)']),
     ('public', 'owner', 'standalone', ARRAY[
         'inbox_version()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_other_types(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_look_up(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotated_type(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_suspects()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_require_read_committed()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_refuse_to_strand(sequence_type, sequence_type)']),
@@ -186,6 +189,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'monitor', 'both', ARRAY['_inbox_instance_samples()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_claim_samples()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_status_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_snapshot_samples()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_start_over(sequenced_message)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_force(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_status()']),
@@ -238,6 +242,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_pack(integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_stream_retention(text, text[], interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_longest_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
@@ -285,12 +290,14 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_delete_claim(sequence_type, text, text, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_forget_claim(sequence_type, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_in_ring(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_attributes(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_renew_claims(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_renew_old_claims(text, text[], timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_mark_processed(sequence_type, text, text, timestamp with time zone, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_remember_attempts(text, text, boolean, integer)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_annotate_claim(text, text, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotate_claim(text, text, boolean, jsonb, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_mark_skipped(text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_own_write(xid)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_own_claim(sequence_type, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_claims(text, boolean)']),
@@ -749,7 +756,7 @@ END;
 --     not processed   WAITING or READY   waits for its predecessors, or for a consumer
 --     not processed   INCOMING           was put while its instance was locked, and has no place yet
 --     processed       none               was processed
---     processed       SKIPPED            was skipped by an operator
+--     processed       SKIPPED            was skipped by an operator. Either row can expire first
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
 --
 -- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
@@ -920,7 +927,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
 COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
     'position ordering: positions before next_position that were not processed';
-COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
+COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance: the odd numbers';
 COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
@@ -933,6 +940,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
     attempts             integer,
     CONSTRAINT sequential_inbox_idempotence_pkey PRIMARY KEY (message_type, idempotence_id)
 );
+ALTER TABLE @extschema@.sequential_inbox_idempotence ADD COLUMN IF NOT EXISTS attributes jsonb;
 CREATE INDEX IF NOT EXISTS sequential_inbox_idempotence_sequence_instance_id
     ON @extschema@.sequential_inbox_idempotence (sequence_instance_id, message_type);
 COMMENT ON TABLE @extschema@.sequential_inbox_idempotence IS 'Claims of sequenced messages';
@@ -944,6 +952,7 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.created_at IS 'when t
 COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.processed_at IS
     'when the inbox handed it out or an operator skipped it; NULL: not yet';
 COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures before this claim';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attributes IS 'what inbox_annotate() stored';
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
@@ -1004,10 +1013,10 @@ CREATE INDEX IF NOT EXISTS sequenced_message_leased
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
     ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL))
         WHERE invalid IS NOT NULL;
-CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
+CREATE INDEX IF NOT EXISTS sequenced_message_expiry ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
-      AND (state = 'FAILED' AND next_attempt_at IS NULL
-          OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
+      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED');
+DROP INDEX IF EXISTS @extschema@.sequenced_message_ended;     -- of 0.6.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
@@ -1054,8 +1063,9 @@ COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
     'finds the messages of a consumer whose type may not be declared';
-COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
-COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
+COMMENT ON INDEX @extschema@.sequenced_message_expiry IS
+    'finds the dead letters and skipped messages that expire first';
+COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message: the even numbers';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
 COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';
@@ -1329,6 +1339,87 @@ COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS
     'how many attempts in a row to lock the ring and its tables have failed';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
     'the virtual transactions that had claims when an attempt with the longest timeout began';
+-- Instances get odd ids and messages even ones. The operator functions take a bare bigint, so with a shared id,
+-- inbox_skip() in place of inbox_skip_gap() would erase an unrelated message. Older versions counted both from 1, and
+-- both therefore go on behind the highest id of either.
+--
+-- Citus cannot alter a distributed sequence, and gives it a new start on each node.
+DO $$
+DECLARE
+    is_split boolean;
+    next_odd bigint;
+BEGIN
+    SELECT bool_and(p.seqincrement = 2 AND s.last_value % 2 = s.parity), max(s.last_value + s.is_called::integer) | 1
+    INTO is_split, next_odd
+    FROM (
+        SELECT i.tableoid, i.last_value, i.is_called, 1 FROM @extschema@.sequence_instance_id_seq i
+        UNION ALL
+        SELECT m.tableoid, m.last_value, m.is_called, 0 FROM @extschema@.sequenced_message_id_seq m
+    ) AS s (id, last_value, is_called, parity)
+    JOIN pg_sequence p ON p.seqrelid = s.id;
+    IF NOT is_split AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        EXECUTE 'ALTER SEQUENCE @extschema@.sequence_instance_id_seq INCREMENT 2 START 1 RESTART ' || next_odd;
+        EXECUTE 'ALTER SEQUENCE @extschema@.sequenced_message_id_seq INCREMENT 2 START 2 RESTART ' || next_odd + 1;
+    END IF;
+END $$;
+-- Keeps the content of messages out of pg_stats. ANALYZE copies values there, and keeps them after their rows are gone.
+--
+-- SET STATISTICS 0 stops that, but leaves what is there. The owner of a table can only remove it by altering the
+-- column's type. The same type needs no rewrite, but no view may read the column. Our views are therefore replaced by
+-- stubs, which keep their privileges and the views of users on top. This must run before the script defines them again.
+DO $$
+DECLARE
+    content record;
+    stub    text;
+BEGIN
+    FOR content IN
+        SELECT a.attrelid::regclass AS relation, a.attname AS name, a.attnum, a.attstattarget,
+            concat(format_type(a.atttypid, a.atttypmod), ' COLLATE ' || nullif(a.attcollation, 0)::regcollation)
+                AS type,
+            EXISTS (
+                SELECT FROM pg_stats s
+                WHERE (s.schemaname, s.tablename, s.attname) = (n.nspname, c.relname, a.attname)
+                  AND (s.most_common_vals IS NOT NULL OR s.histogram_bounds IS NOT NULL)) AS has_values
+        FROM (VALUES
+            ('{sequenced_message}'::text[],
+                '{payload, message_key, headers, label, last_error, errors, invalid}'::name[]),
+            ('{sequential_inbox_idempotence, inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept}',
+                '{attributes}')) AS l (tables, columns)
+        CROSS JOIN unnest(l.tables) AS t (name)
+        JOIN pg_class c ON c.oid = ('@extschema@.' || t.name)::regclass
+        JOIN pg_namespace n ON n.oid = c.relnamespace
+        JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ANY (l.columns)
+    LOOP
+        IF to_regclass('pg_dist_partition') IS NOT NULL THEN     -- Citus cannot do this to a distributed table
+            CONTINUE WHEN EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = content.relation);
+        END IF;
+        IF content.attstattarget IS DISTINCT FROM 0 THEN
+            EXECUTE format('ALTER TABLE %s ALTER %I SET STATISTICS 0', content.relation, content.name);
+        END IF;
+        CONTINUE WHEN NOT content.has_values;
+        BEGIN
+            FOREACH stub IN ARRAY ARRAY(
+                SELECT format('CREATE OR REPLACE VIEW %s AS SELECT %s', o.identity, string_agg(
+                    format('NULL::%s %s AS %I', format_type(a.atttypid, a.atttypmod),
+                        'COLLATE ' || nullif(a.attcollation, 0)::regcollation, a.attname), ', ' ORDER BY a.attnum))
+                FROM @extschema@._inbox_objects() o
+                JOIN pg_attribute a ON a.attrelid = o.id
+                WHERE o.kind = 'VIEW' AND EXISTS (
+                    SELECT FROM pg_rewrite r JOIN pg_depend d ON (d.classid, d.objid) = (r.tableoid, r.oid)
+                    WHERE r.ev_class = o.id AND d.refobjid = content.relation AND d.refobjsubid = content.attnum)
+                GROUP BY o.identity)
+            LOOP
+                EXECUTE stub;
+            END LOOP;
+            EXECUTE format('ALTER TABLE %s ALTER %I TYPE %s', content.relation, content.name, content.type);
+        EXCEPTION     -- older releases of PostgreSQL report some dependent objects as an internal error
+            WHEN feature_not_supported OR internal_error THEN
+                RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
+                    DETAIL = format('Removing them failed: %s.', SQLERRM),
+                    HINT = 'docs/security.md says how to remove them.';
+        END;
+    END LOOP;
+END $$;
 -- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key
 -- there would detect that, but raises 23505 during REINDEX CONCURRENTLY.
 
@@ -1645,17 +1736,29 @@ LANGUAGE sql IMMUTABLE RETURN CASE
     THEN retention
 END;
 
--- The indexes can answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statements.
+-- Returns the retention of the ring, and the stream that asks for it, or NULL if claim_retention does. The indexes can
+-- answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statement.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    minimum interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    SELECT a.retention, a.name INTO retention, stream
+    FROM (
+        SELECT s.name, @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention)
+        FROM @extschema@.sequence_type s WHERE s.name >= ''
+        UNION ALL
+        SELECT f.sequence_name, f.retention FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''
+    ) AS a (name, retention)
+    WHERE a.retention > minimum
+    ORDER BY a.retention DESC, a.name LIMIT 1;
+    retention := coalesce(retention, minimum);
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
 LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    longest interval := @extschema@._inbox_read_setting('claim_retention');
 BEGIN
-    RETURN greatest(
-        longest,
-        (SELECT max(@extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention))
-         FROM @extschema@.sequence_type s WHERE s.name >= ''),
-        (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
+    RETURN (@extschema@._inbox_longest_retention()).retention;
 END $$;
 -- Claims of plain consumers and streams, in a ring of three tables.
 --
@@ -2386,7 +2489,10 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
+    now       timestamptz := clock_timestamp();
+    -- Months and days vary in length. In seconds, this agrees with _inbox_has_expired(), which counts back from now.
+    retention interval := make_interval(
+        secs => date_part('epoch', now - (now - @extschema@._inbox_ring_retention())));
 BEGIN
     RETURN least(
         greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),
@@ -2890,6 +2996,14 @@ BEGIN
     RETURN claimed;
 END $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_attributes(ring_name text, key text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.attributes FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = key
+        ORDER BY c.place DESC LIMIT 1);
+END $$;
+
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
 -- table keeps it for a whole retention from now on. Takes the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
@@ -2897,6 +3011,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer := @extschema@._inbox_enter_ring() % 3;
     key           text;
+    annotated     jsonb;
 BEGIN
     FOREACH key IN ARRAY ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
@@ -2904,8 +3019,12 @@ BEGIN
             SELECT true FROM @extschema@._inbox_plain_claim c
             WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
     LOOP
+        annotated := @extschema@._inbox_ring_attributes(ring_name, key);
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+        IF annotated IS NOT NULL THEN
+            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, annotated);
+        END IF;
     END LOOP;
 END $$;
 
@@ -2972,19 +3091,34 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim. Takes the gate, and
--- locks the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
+-- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would have more
+-- than "max_bytes". Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(
+    type text, key text, is_plain boolean, new_attributes jsonb, max_bytes integer)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    size integer;
+    ring_name text := CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END;
+    merged    jsonb;
 BEGIN
-    SELECT octet_length((coalesce(c.attributes, '{}') || new_attributes)::text) INTO size
-    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key
-    ORDER BY c.place DESC LIMIT 1;
-    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
-    RETURN @extschema@._inbox_update_plain_claim(type, key, NULL, NULL, new_attributes);
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c
+        SET attributes = coalesce(c.attributes || new_attributes, new_attributes)
+        WHERE c.message_type = type AND c.idempotence_id = key
+        RETURNING c.attributes INTO merged;
+    END IF;
+    IF NOT FOUND AND @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, new_attributes) THEN
+        merged := @extschema@._inbox_ring_attributes(ring_name, key);
+    END IF;
+    PERFORM @extschema@._inbox_check_limit('attributes', octet_length(merged::text), max_bytes, 'bytes');
+    RETURN merged IS NOT NULL;
 END $$;
+
+-- The claim of a skipped message can outlive its record, and must not say then that the message was processed. Takes
+-- the gate, and locks the claim.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_skipped(type text, key text, is_plain boolean) RETURNS boolean
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_annotate_claim(type, key, is_plain, '{"inbox_skipped": true}', NULL) $$;
 
 -- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
 -- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that
@@ -3297,12 +3431,14 @@ END $$;
 
 -- The claims that know their instance. Other layers use the next two views.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at, c.attributes
 FROM @extschema@.sequential_inbox_idempotence c;
 
--- The types that are processed in an instance, once for each message.
+-- The types that are processed or skipped in an instance, once for each message.
 CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
-SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@._inbox_instance_claim c
+SELECT c.sequence_instance_id AS instance, c.message_type AS type,
+    (c.attributes @> '{"inbox_skipped": true}') IS TRUE AS is_skipped
+FROM @extschema@._inbox_instance_claim c
 WHERE c.processed_at IS NOT NULL;
 
 -- Since when the retention of each claim in an instance runs.
@@ -3310,11 +3446,10 @@ CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@._inbox_instance_claim c;
 
--- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
--- the message.
+-- A message of a stream is processed unless it is stored. Its claim usually does not know when: claimed_at may be the
+-- time of a put. The second comparison of the names lets the join start from the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
-SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
-    coalesce(c.processed_at, CASE WHEN m.id IS NULL THEN c.claimed_at END) AS processed_at
+SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id, c.processed_at
 FROM @extschema@._inbox_plain_claim c
 LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
     AND c.consumer = chr(1) || m.message_type
@@ -3330,8 +3465,7 @@ WHERE c.consumer ^@ chr(1)
 -- views call no function, so that SELECT on inbox_claims is enough to read it.
 CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
 SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2,
-    c.created_at AS claimed_at,
-    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+    c.created_at AS claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
 SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
@@ -3363,8 +3497,9 @@ SELECT @extschema@._inbox_comment_columns('inbox_claims', 'inbox_claim_0',
     'id2', 'the message id, or the idempotence id',
     'sequence_instance_id', 'the sequence instance; NULL for a plain consumer',
     'processed_at',
-        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed '
-        'with inbox_claim()');
+        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or the time was not '
+        'recorded. inbox_lookup() has the state',
+    'attributes', 'what inbox_annotate() stored, and inbox_skipped for a skipped message');
 
 -- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
@@ -5580,9 +5715,10 @@ END $$;
 -- Housekeeping of instances and stored messages.
 -- Access: operator.
 
--- Deletes the expired dead letters of plain consumers. The instance of a stream may never be deleted, so its old
--- messages expire one by one, too: dead letters that hold nothing back, and the error texts of skipped messages, which
--- can contain personal data. Returns the number of changes. Locks only records, and skips locked ones.
+-- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
+-- stream may never be deleted, so its dead letters that hold nothing back expire one by one, too. A position that is
+-- skipped before its turn only loses its error texts, because _inbox_advance() needs the record to pass it. Returns the
+-- number of changes. Locks only records, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5592,29 +5728,34 @@ BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
         WHERE m.state_changed_at < ended_before
-          AND isfinite(m.state_changed_at)     -- with the next two lines, the predicate of the index
-          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at)
-              OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
-          AND (m.state = 'SKIPPED' OR m.sequence_instance_id IS NULL OR (
-              SELECT CASE s.ordering
-                  WHEN 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
+          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
+          AND (m.sequence_instance_id IS NULL OR (
+              SELECT CASE
+                  WHEN m.state = 'SKIPPED' THEN m.last_error IS NOT NULL OR m.errors <> '[]'
+                      OR (m.position >= i.next_position AND NOT m.rejected) IS NOT TRUE
+                  WHEN NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN false
+                  WHEN s.ordering = 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
                   ELSE m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken'
                       OR NOT EXISTS (
                           SELECT FROM @extschema@.sequenced_message w
                           WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
               END
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
-    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state <> 'SKIPPED';
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = ANY (old) AND (m.state <> 'SKIPPED' OR m.rejected OR (
+        SELECT m.position >= i.next_position FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+        IS NOT TRUE);
     UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
     RETURN cardinality(old);
 END $$;
 
--- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
--- a list, returns any of them.
+-- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
+-- retention. Without a list, returns any of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -5635,8 +5776,8 @@ BEGIN
               SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED'
-                AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state_changed_at > failed_before))
+              WHERE m.sequence_instance_id = i.id AND (m.state_changed_at > failed_before
+                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at)))
         LIMIT batch_size);
 END $$;
 
@@ -7155,11 +7296,22 @@ COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
 -- Pausing a consumer. A pause takes no lock, so running handlers finish.
 
--- Locks only its own row.
+-- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = inbox_pause.consumer) AND NOT EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.message_type = inbox_pause.consumer AND num_nulls(m.sequence_instance_id) = 1)
+    THEN
+        IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
+            RAISE WARNING USING
+                MESSAGE = format('consumer "%s" is not known', @extschema@._inbox_shorten(consumer)),
+                DETAIL = 'No sequence, stored message or recent claim has this consumer. It is paused anyway.',
+                HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
+        END IF;
+    END IF;
     INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
@@ -7327,33 +7479,20 @@ BEGIN
         ORDER BY given.place);
 END $$;
 
--- Takes the gate, and locks the claim.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
-    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
-    IF jsonb_typeof(attributes) <> 'object' THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
-            'Pass for example ''{"source": "orders"}''.');
-    END IF;
-    RETURN @extschema@._inbox_annotate_claim(consumer, message_id, attributes);
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
-    'merges attributes into the claim of a plain consumer; false: there is no such claim';
-
 -- Locks the claim, then the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    known text;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    known := (@extschema@._inbox_find_message(consumer, message_id, true)).state;
+    IF known = 'SKIPPED' THEN     -- its record may have outlived its claim
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
+    END IF;
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
-    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY'
-        OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id)
-    THEN
+    IF known = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
         RETURN false;
     -- It was put in the meantime.
     ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN
@@ -7946,6 +8085,8 @@ BEGIN
             OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(
         opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
+    PERFORM @extschema@._inbox_mark_skipped(
+        message.message_type, message.idempotence_id, message.sequence_instance_id IS NULL);
     -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
     IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
         UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
@@ -8267,7 +8408,8 @@ BEGIN
 END $$;
 
 -- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed, so the
--- retention begins when housekeeping finds none. Takes the lock that keeps declarations as they are.
+-- retention begins when housekeeping finds none from before the declaration changed. Later ones must not count: the
+-- name can stay in use for ever, for example by a plain consumer. Takes the lock that keeps declarations as they are.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_types() RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -8285,7 +8427,9 @@ BEGIN
         END;
         ended_at := CASE
             WHEN is_former AND EXISTS (SELECT FROM @extschema@.sequenced_message m
-                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED') THEN 'infinity'
+                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED'
+                  AND (former.for_all_types OR m.sequence_instance_id IS NOT NULL)
+                  AND m.created_at <= declared.declared_at AND m.created_at <= former.noted_at) THEN 'infinity'
             ELSE least(former.noted_at, clock_timestamp())
         END;
         IF ended_at <> former.noted_at THEN
@@ -8295,11 +8439,17 @@ BEGIN
             @extschema@._inbox_read_setting('claim_retention')::interval, former.retention,
             @extschema@._inbox_stream_retention(declared.ordering, declared.required_types, declared.retention))
         THEN
-            -- The claims of a sequence that ends last as long as their instances.
-            CONTINUE WHEN is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
-                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type);
-            DELETE FROM @extschema@.sequence_former_type f
-            WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            -- The claims of a sequence that ends last as long as their instances, but need nothing from the ring.
+            IF is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type)
+            THEN
+                UPDATE @extschema@.sequence_former_type f SET retention = NULL
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type
+                  AND f.retention IS NOT NULL;
+            ELSE
+                DELETE FROM @extschema@.sequence_former_type f
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            END IF;
         END IF;
     END LOOP;
 END $$;
@@ -8538,7 +8688,7 @@ BEGIN
     IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
         RAISE dependent_objects_still_exist USING
             MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
-            HINT = 'Wait until housekeeping has removed them, or delete them from sequence_instance.';
+            HINT = 'Those of a stream never expire. docs/retention.md says how to retire a consumer.';
     END IF;
 
     PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
@@ -8928,11 +9078,19 @@ BEGIN
 END $$;
 
 -- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. A trigger
--- cannot see an ON CONFLICT clause, which therefore never applies.
+-- cannot see an ON CONFLICT clause, which therefore never applies. Its argument has the defaults, because the inserting
+-- role may have no right to call a function.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    replaced text;
 BEGIN
-    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name RETURNING s.value INTO replaced;
+    IF replaced NOT IN (NEW.value, TG_ARGV[0]::jsonb ->> NEW.name) THEN
+        RAISE WARNING 'INSERT has changed the setting % from "%" to "%"', NEW.name, replaced, NEW.value USING
+            DETAIL = 'An INSERT into inbox_setting replaces the row, even with ON CONFLICT DO NOTHING.',
+            HINT = 'Change settings with UPDATE.';
+    END IF;
     RETURN NEW;
 END $$;
 DO $$
@@ -8945,8 +9103,10 @@ BEGIN
             DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
         END IF;
     ELSE
-        CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
-            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting();
+        EXECUTE format(
+            'CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
+                FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting(%L)',
+            (SELECT jsonb_object_agg(d.name, d.value) FROM @extschema@._inbox_default_settings() d));
         ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;  -- also for a subscription
     END IF;
 END $$;
@@ -9010,8 +9170,9 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     nullif(s.next_rotation_at, '-infinity') AS next_rotation_at,
     s.last_run_at, s.last_error, s.last_error_at, s.failures, s.next_run_at,
     @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
-    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures
-FROM @extschema@._inbox_read_status() AS s;
+    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures,
+    r.retention AS ring_retention, r.stream AS ring_retention_stream
+FROM @extschema@._inbox_read_status() AS s, @extschema@._inbox_longest_retention() AS r;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
 SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status',
@@ -9024,14 +9185,16 @@ SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status
     'housekeeping_interval', 'how often the background worker starts a round, and its time limit in each database',
     'housekeeping_batch_size', 'the batch_size of the background worker',
     'housekeeping_databases', 'the databases of the background worker; NULL: all',
-    'claim_retention', 'how long a claim in the ring protects against duplicates',
-    'dead_letter_retention', 'how long a dead letter is kept',
+    'claim_retention', 'the minimum of ring_retention',
+    'ring_retention', 'how long a claim in the ring protects against duplicates',
+    'ring_retention_stream', 'the stream that asks for it, even if dropped; NULL: claim_retention does',
+    'dead_letter_retention', 'how long a dead letter or a skipped message is kept',
     'rotation_lock_timeout', 'how long a rotation may block new claims; the default grows after failed attempts',
     'notify', 'NOTIFY announces messages that are ready',
     'claim_table_size', 'the size of the current table from which older claims are packed',
     'last_housekeeping_at', 'when inbox_housekeeping() last ran, whoever called it; NULL: never',
     'rotation_failures', 'how many attempts in a row to lock the ring and its tables have failed');
--- Views of stored messages and instances, and inbox_lookup().
+-- Views of stored messages and instances.
 
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
@@ -9106,7 +9269,7 @@ SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages'
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     nullif(i.retain_until, 'infinity') AS retain_until,
-    m.waiting, m.ready, m.failed, greatest(c.processed - m.skipped, s.processed) AS processed, i.next_position,
+    m.waiting, m.ready, m.failed, greatest(c.processed, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
@@ -9120,7 +9283,6 @@ CROSS JOIN LATERAL (
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
         array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types,
-        count(*) FILTER (WHERE m.state = 'SKIPPED' AND i.next_position IS NOT NULL) AS skipped,
         range_agg(int8range(m.position, m.position + 1))
             FILTER (WHERE m.position < i.next_position AND m.state <> 'INCOMING' AND NOT m.rejected) AS left_behind
     FROM @extschema@.sequenced_message m
@@ -9128,7 +9290,7 @@ CROSS JOIN LATERAL (
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
     FROM @extschema@._inbox_processed c
-    WHERE c.instance = i.id) AS c
+    WHERE c.instance = i.id AND (i.next_position IS NULL OR NOT c.is_skipped)) AS c
 -- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
 CROSS JOIN LATERAL (
     SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
@@ -9159,39 +9321,139 @@ SELECT @extschema@._inbox_comment_columns('inbox_sequences', 'sequence_instance'
     'oldest_waiting_at', 'since when the oldest of them has waited',
     'expiring_soon', 'open, and three quarters of the retention are over',
     'waits_for', 'the same as blocked_on, as an array');
+-- inbox_lookup() and inbox_annotate(), which find a message by its id, and the name of its consumer or its type.
 
+-- Returns the other types under which a consumer may have claimed or stored a message: the declared ones, the former
+-- ones that no other sequence has taken over, and that of an invalid message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_other_types(consumer text, key text) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = consumer
+        UNION
+        SELECT f.message_type FROM @extschema@.sequence_former_type f
+        WHERE f.sequence_name = consumer
+          AND NOT EXISTS (SELECT FROM @extschema@.sequence_message_type t WHERE t.message_type = f.message_type)
+        UNION
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE (m.invalid ->> 'consumer') COLLATE "C" = consumer AND m.invalid IS NOT NULL
+          AND (m.idempotence_id = key) IS TRUE
+        EXCEPT SELECT consumer
+        ORDER BY 1);
+END $$;
+
+-- Returns what is known under one name: a row for a plain consumer, and one for a message type.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_look_up(type text, key text)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE plpgsql STABLE ROWS 2 AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT coalesce(c.kind, m.kind), c.claimed_at,
+            CASE WHEN c.is_skipped THEN nullif(c.attributes - 'inbox_skipped', '{}') ELSE c.attributes END,
+            coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'),
+                CASE WHEN c.is_skipped THEN 'SKIPPED' WHEN c.is_processed THEN 'PROCESSED' ELSE 'CLAIMED' END),
+            m.attempts, m.last_error
+        FROM (
+            -- A message of a stream is processed unless it is stored.
+            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id,
+                c.has_stream_name OR c.processed_at IS NOT NULL AS is_processed,
+                c.attributes @> '{"inbox_skipped": true}' AS is_skipped
+            FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(type)) AND c.id2 = key
+            UNION ALL
+            SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
+                p.kind = 'sequence', false
+            FROM @extschema@._inbox_packed_claims(type, key) AS p) AS c
+        FULL JOIN (
+            SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
+                CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
+            FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = key) AS m
+        ON m.kind = c.kind;
+END $$;
+
+-- A name can be that of a sequence and of one of its types. A message under the name itself therefore comes alone.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
 RETURNS TABLE (
     kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
     attempts integer, last_error text)
 LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT AS $$
-#variable_conflict use_column
+DECLARE
+    type text;
 BEGIN
     PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
-    RETURN QUERY
-        SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
-            coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED'
-                ELSE 'PROCESSED' END),
-            m.attempts, m.last_error
-        FROM (
-            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-            FROM @extschema@._inbox_claim c
-            WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
-            UNION ALL
-            SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
-                CASE p.kind WHEN 'sequence' THEN p.claimed_to END
-            FROM @extschema@._inbox_packed_claims(inbox_lookup.id1, inbox_lookup.id2) AS p) AS c
-        FULL JOIN (
-            SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
-                CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
-            FROM @extschema@.sequenced_message m
-            WHERE m.message_type = inbox_lookup.id1 AND m.idempotence_id = inbox_lookup.id2) AS m
-        ON m.kind = c.kind;
+    RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(id1, id2) AS l;
+    IF NOT FOUND THEN
+        FOREACH type IN ARRAY @extschema@._inbox_other_types(id1, id2) LOOP
+            RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(type, id2) AS l WHERE l.kind = 'sequence';
+        END LOOP;
+    END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
+
+-- Returns the type of the sequenced message that an annotation is meant for, or NULL. Messages of several types can
+-- have the id. A handler then means the one that its transaction has claimed. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotated_type(consumer text, key text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    types    text[] := @extschema@._inbox_other_types(consumer, key);
+    declared @extschema@.sequence_type;
+    own      text[];
+BEGIN
+    IF types = '{}' THEN
+        RETURN consumer;
+    END IF;
+    types := ARRAY(
+        SELECT t.type FROM unnest(consumer || types) AS t (type), @extschema@._inbox_look_up(t.type, key) AS l
+        WHERE l.kind = 'sequence' AND l.claimed_at IS NOT NULL);
+    IF cardinality(types) <= 1 THEN
+        RETURN types[1];
+    END IF;
+    declared := @extschema@._inbox_consumer_declaration(consumer);
+    own := ARRAY(
+        SELECT t.type FROM unnest(types) AS t (type)
+        WHERE @extschema@._inbox_is_own_claim(
+            declared, t.type, key, @extschema@._inbox_claiming_instance(t.type, key)));
+    IF cardinality(own) = 1 THEN
+        RETURN own[1];
+    ELSIF consumer = ANY (types) THEN
+        RETURN consumer;
+    END IF;
+    RAISE WARNING USING
+        MESSAGE = format('consumer "%s" has several messages with the id "%s"',
+            @extschema@._inbox_shorten(consumer), @extschema@._inbox_shorten(key)),
+        DETAIL = 'None of them was annotated.', HINT = 'Pass the message type instead of the consumer.';
+    RETURN NULL;
+END $$;
+
+-- Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    type text;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
+    IF jsonb_typeof(attributes) <> 'object' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
+            'Pass for example ''{"source": "orders"}''.');
+    END IF;
+    IF @extschema@._inbox_annotate_claim(consumer, message_id, true, attributes, 1048576) THEN
+        RETURN true;
+    END IF;
+    type := @extschema@._inbox_annotated_type(consumer, message_id);
+    RETURN type IS NOT NULL AND @extschema@._inbox_annotate_claim(type, message_id, false, attributes, 1048576);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
+    'merges attributes into the claim of a message; false: there is no such claim';
 -- Finds stored state that contradicts itself.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
@@ -9458,6 +9720,27 @@ BEGIN
         WHERE v.value IS NOT NULL;
 END $$;
 
+-- What keeps VACUUM from removing the rows of processed messages, which polls must then step over. The age is in
+-- transactions, because a monitor may not see when those of other roles began, and a slot does not know it. A write
+-- transaction in any database counts, because each new snapshot goes back to it. VACUUM itself holds nothing back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 4 SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'sequential_inbox_snapshot_age_transactions', jsonb_build_object('holder', h.holder),
+            greatest(h.age, 0)::double precision
+        FROM (VALUES
+            ('session', (
+                SELECT max(greatest(
+                    age(a.backend_xid), CASE a.datname WHEN current_database() THEN age(a.backend_xmin) END))
+                FROM pg_stat_activity a
+                WHERE a.pid <> pg_backend_pid() AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v))),
+            ('standby', (SELECT max(age(r.backend_xmin)) FROM pg_stat_replication r)),
+            ('slot', (SELECT max(age(s.xmin)) FROM pg_replication_slots s)),
+            ('prepared', (SELECT max(age(p.transaction)) FROM pg_prepared_xacts p))) AS h (holder, age);
+END $$;
+
 -- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The
 -- scan of a function keeps its rows, so a query for all metrics calls each source once.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_metrics()
@@ -9513,13 +9796,16 @@ BEGIN ATOMIC
         (26, 'message', 'sequential_inbox_oldest_expired_lease_seconds', 'gauge', 'seconds',
             'How long ago the oldest lease of a stored message expired; 0 if none has.'),
         (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
-            'How long a consumer has been paused; no sample unless it is.')
+            'How long a consumer has been paused; no sample unless it is.'),
+        (28, 'snapshot', 'sequential_inbox_snapshot_age_transactions', 'gauge', 'transactions',
+            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'
         UNION ALL SELECT * FROM @extschema@._inbox_instance_samples() WHERE m.source = 'instance'
         UNION ALL SELECT * FROM @extschema@._inbox_claim_samples() WHERE m.source = 'claim'
         UNION ALL SELECT * FROM @extschema@._inbox_status_samples() WHERE m.source = 'status'
+        UNION ALL SELECT * FROM @extschema@._inbox_snapshot_samples() WHERE m.source = 'snapshot'
         UNION ALL SELECT * FROM @extschema@._inbox_library_samples() WHERE m.source = 'library'
     ) AS s ON s.metric = m.name
     ORDER BY m.place, s.labels;
@@ -9601,6 +9887,26 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
+-- Before 0.7.0, only its record said that a message was skipped. Housekeeping now deletes that record, so the claim
+-- and the instance must say it.
+DO $$
+DECLARE
+    skipped record;
+BEGIN
+    FOR skipped IN
+        SELECT m.message_type AS type, m.idempotence_id AS key, i.id AS instance,
+            CASE WHEN m.position < i.next_position AND NOT m.rejected AND NOT i.skipped_positions @> m.position
+                THEN int8multirange(int8range(m.position, m.position + 1))
+            END AS unlisted
+        FROM @extschema@.sequenced_message m
+        LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        WHERE m.state = 'SKIPPED'
+    LOOP
+        PERFORM @extschema@._inbox_mark_skipped(skipped.type, skipped.key, skipped.instance IS NULL);
+        UPDATE @extschema@.sequence_instance i SET skipped_positions = i.skipped_positions + skipped.unlisted
+        WHERE i.id = skipped.instance AND skipped.unlisted IS NOT NULL;
+    END LOOP;
+END $$;
 -- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
 
 -- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script

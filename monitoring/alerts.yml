@@ -148,6 +148,22 @@ groups:
             transaction with a claim stays open. Until then, the claim tables grow.
           runbook_url: docs/retention.md#housekeeping
 
+      - alert: SequentialInboxOldSnapshot
+        # The age is in transactions, so what is normal depends on the server. But it only grows while one snapshot is
+        # held, and falls when that ends. While few transactions pass, it does no harm.
+        expr: >-
+          sequential_inbox_snapshot_age_transactions
+            > (sequential_inbox_snapshot_age_transactions offset 30m > 0) + 1000
+          and resets(sequential_inbox_snapshot_age_transactions[30m]) == 0
+        labels:
+          severity: warning
+        annotations:
+          summary: An old snapshot ({{ $labels.holder }}) slows down polls
+          description: >-
+            A snapshot has been held for more than 30 minutes, and is {{ $value | humanize }} transactions
+            old. Until it ends, VACUUM cannot remove processed messages, and each poll reads more pages.
+          runbook_url: docs/operating.md#polls-get-slower
+
       - alert: SequentialInboxClaimTablesGrow
         expr: >-
           sum without (table) (sequential_inbox_claim_table_bytes) > 1e9

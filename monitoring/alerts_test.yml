@@ -433,6 +433,36 @@ tests:
               runbook_url: "docs/metrics.md#counters"
               summary: "There are too many names for separate counters"
 
+  # OldSnapshot fires for a slot that is stuck from the 10th to the 50th minute. It does not for short transactions on
+  # a busy server, for reports of 20 minutes each, or on an idle server.
+  - interval: 1m
+    input_series:
+      - series: 'sequential_inbox_snapshot_age_transactions{holder="slot"}'
+        values: '0x9 100+100x40 0x10'
+      - series: 'sequential_inbox_snapshot_age_transactions{holder="session",instance="busy"}'
+        values: '9000+1000x19 8000+2000x19 7000+3000x20'
+      - series: 'sequential_inbox_snapshot_age_transactions{holder="standby"}'
+        values: '100+500x19 100+500x19 100+500x20'
+      - series: 'sequential_inbox_snapshot_age_transactions{holder="prepared"}'
+        values: '5000+1x60'
+    alert_rule_test:
+      - alertname: SequentialInboxOldSnapshot
+        eval_time: 39m
+        exp_alerts: []
+      - alertname: SequentialInboxOldSnapshot
+        eval_time: 49m
+        exp_alerts:
+          - exp_labels:
+              holder: slot
+              severity: warning
+            exp_annotations:
+              description: "A snapshot has been held for more than 30 minutes, and is 4k transactions old. Until it ends, VACUUM cannot remove processed messages, and each poll reads more pages."
+              runbook_url: "docs/operating.md#polls-get-slower"
+              summary: "An old snapshot (slot) slows down polls"
+      - alertname: SequentialInboxOldSnapshot
+        eval_time: 52m
+        exp_alerts: []
+
   # NotWatched fires.
   - interval: 1m
     input_series:

@@ -270,6 +270,20 @@ sequential_inbox_housekeeping:
         usage: GAUGE
         description: "Failures of the background worker in a row."
 
+sequential_inbox_snapshot_age:
+  query: |
+    SELECT labels->>'holder' AS holder,
+           value AS transactions
+    FROM inbox_metrics()
+    WHERE name = 'sequential_inbox_snapshot_age_transactions'
+  metrics:
+    - holder:
+        usage: LABEL
+        description: "session, standby, slot or prepared."
+    - transactions:
+        usage: GAUGE
+        description: "Age of the oldest snapshot that holds back VACUUM; 0 if there is none."
+
 sequential_inbox_claim_answers:
   query: |
     SELECT labels->>'consumer' AS consumer,

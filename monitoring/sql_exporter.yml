@@ -9,10 +9,10 @@ queries:
       SELECT sample.*
       FROM inbox_metrics(), jsonb_to_record('{
           "extension": "", "library": "", "sequence": "", "message_type": "", "state": "", "consumer": "",
-          "table": "", "answer": "", "decision": ""
+          "table": "", "answer": "", "decision": "", "holder": ""
         }' || labels || jsonb_build_object(name, value)) AS sample (
           extension text, library text, sequence text, message_type text, state text, consumer text, "table" text,
-          answer text, decision text,
+          answer text, decision text, holder text,
           sequential_inbox_info float, sequential_inbox_library_preloaded float, sequential_inbox_messages float,
           sequential_inbox_oldest_waiting_seconds float, sequential_inbox_oldest_ready_seconds float,
           sequential_inbox_dead_letters float, sequential_inbox_scheduled_retries float,
@@ -26,7 +26,8 @@ queries:
           sequential_inbox_waits_total float, sequential_inbox_wait_seconds_total float,
           sequential_inbox_received_total float, sequential_inbox_released_total float,
           sequential_inbox_retried_total float, sequential_inbox_failures_total float,
-          sequential_inbox_oldest_expired_lease_seconds float, sequential_inbox_paused_seconds float
+          sequential_inbox_oldest_expired_lease_seconds float, sequential_inbox_paused_seconds float,
+          sequential_inbox_snapshot_age_transactions float
         )
 
 metrics:
@@ -162,6 +163,13 @@ metrics:
     type: gauge
     help: "Failures of the background worker in a row."
     values: [sequential_inbox_housekeeping_failures]
+    query_ref: samples
+
+  - metric_name: sequential_inbox_snapshot_age_transactions
+    type: gauge
+    help: "Age of the oldest snapshot that holds back VACUUM; 0 if there is none."
+    key_labels: [holder]
+    values: [sequential_inbox_snapshot_age_transactions]
     query_ref: samples
 
   - metric_name: sequential_inbox_claim_answers_total

@@ -317,8 +317,8 @@ pub(crate) const CLAIMED: &str = "
     SELECT NULL::bigint AS id, coalesce(i.name, c.id1) AS name, c.id1 AS message_type,
         c.id2 AS idempotence_id, c.sequence_instance_id, i.context_id, NULL::bigint AS position,
         CASE
-            WHEN c.processed_at IS NULL THEN 'claimed'
-            WHEN EXISTS (
+            WHEN c.processed_at IS NULL AND (c.kind = 'consumer' OR c.sequence_instance_id IS NOT NULL) THEN 'claimed'
+            WHEN c.attributes @> '{\"inbox_skipped\": true}' OR EXISTS (
                 SELECT FROM sequenced_message k
                 WHERE k.message_type = c.id1 AND k.idempotence_id = c.id2 AND k.state = 'SKIPPED') THEN 'skipped'
             ELSE 'processed'
@@ -339,7 +339,7 @@ pub(crate) const NAMES: &str = "
         UNION SELECT c.name FROM inbox_consumers c)";
 
 /// Like `CLAIMED`, for packed claims with one of these ids. Only `inbox_lookup` finds them, and it
-/// refuses an id that is empty or too long.
+/// refuses an id that is empty or too long. A sequence with types would repeat the rows of its types.
 pub(crate) const PACKED: &str = "
     SELECT NULL, o.name, o.name, k.id, NULL, NULL, NULL, 'claimed', 0,
         format('between %s and %s UTC', to_char(p.claimed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI'),
@@ -349,8 +349,10 @@ pub(crate) const PACKED: &str = "
     CROSS JOIN (SELECT DISTINCT id FROM unnest($1) AS id WHERE octet_length(id) BETWEEN 1 AND 1024) AS k
     CROSS JOIN LATERAL inbox_lookup(o.name, k.id) AS p
     CROSS JOIN LATERAL (SELECT (p.attributes ->> 'claimed_before')::timestamptz AS before) AS t
-    WHERE p.message_id IS NULL AND NOT EXISTS (
-        SELECT FROM inbox_claims c WHERE c.kind = p.kind AND c.id1 = o.name AND c.id2 = k.id)";
+    WHERE p.message_id IS NULL AND t.before IS NOT NULL AND NOT EXISTS (
+        SELECT FROM inbox_claims c WHERE c.kind = p.kind AND c.id1 = o.name AND c.id2 = k.id)
+      AND (p.kind = 'consumer' OR o.name NOT IN (
+        SELECT sequence_name FROM sequence_message_type EXCEPT SELECT message_type FROM sequence_message_type))";
 
 /// The messages of a filter. Dead letters come first, the newest of them at the top. Of all others,
 /// the oldest are at the top.

@@ -46,7 +46,8 @@ BEGIN
 END $$;
 
 -- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed, so the
--- retention begins when housekeeping finds none. Takes the lock that keeps declarations as they are.
+-- retention begins when housekeeping finds none from before the declaration changed. Later ones must not count: the
+-- name can stay in use for ever, for example by a plain consumer. Takes the lock that keeps declarations as they are.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_types() RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -64,7 +65,9 @@ BEGIN
         END;
         ended_at := CASE
             WHEN is_former AND EXISTS (SELECT FROM @extschema@.sequenced_message m
-                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED') THEN 'infinity'
+                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED'
+                  AND (former.for_all_types OR m.sequence_instance_id IS NOT NULL)
+                  AND m.created_at <= declared.declared_at AND m.created_at <= former.noted_at) THEN 'infinity'
             ELSE least(former.noted_at, clock_timestamp())
         END;
         IF ended_at <> former.noted_at THEN
@@ -74,11 +77,17 @@ BEGIN
             @extschema@._inbox_read_setting('claim_retention')::interval, former.retention,
             @extschema@._inbox_stream_retention(declared.ordering, declared.required_types, declared.retention))
         THEN
-            -- The claims of a sequence that ends last as long as their instances.
-            CONTINUE WHEN is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
-                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type);
-            DELETE FROM @extschema@.sequence_former_type f
-            WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            -- The claims of a sequence that ends last as long as their instances, but need nothing from the ring.
+            IF is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type)
+            THEN
+                UPDATE @extschema@.sequence_former_type f SET retention = NULL
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type
+                  AND f.retention IS NOT NULL;
+            ELSE
+                DELETE FROM @extschema@.sequence_former_type f
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            END IF;
         END IF;
     END LOOP;
 END $$;

@@ -129,6 +129,27 @@ BEGIN
         WHERE v.value IS NOT NULL;
 END $$;
 
+-- What keeps VACUUM from removing the rows of processed messages, which polls must then step over. The age is in
+-- transactions, because a monitor may not see when those of other roles began, and a slot does not know it. A write
+-- transaction in any database counts, because each new snapshot goes back to it. VACUUM itself holds nothing back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 4 SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'sequential_inbox_snapshot_age_transactions', jsonb_build_object('holder', h.holder),
+            greatest(h.age, 0)::double precision
+        FROM (VALUES
+            ('session', (
+                SELECT max(greatest(
+                    age(a.backend_xid), CASE a.datname WHEN current_database() THEN age(a.backend_xmin) END))
+                FROM pg_stat_activity a
+                WHERE a.pid <> pg_backend_pid() AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v))),
+            ('standby', (SELECT max(age(r.backend_xmin)) FROM pg_stat_replication r)),
+            ('slot', (SELECT max(age(s.xmin)) FROM pg_replication_slots s)),
+            ('prepared', (SELECT max(age(p.transaction)) FROM pg_prepared_xacts p))) AS h (holder, age);
+END $$;
+
 -- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The
 -- scan of a function keeps its rows, so a query for all metrics calls each source once.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_metrics()
@@ -184,13 +205,16 @@ BEGIN ATOMIC
         (26, 'message', 'sequential_inbox_oldest_expired_lease_seconds', 'gauge', 'seconds',
             'How long ago the oldest lease of a stored message expired; 0 if none has.'),
         (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
-            'How long a consumer has been paused; no sample unless it is.')
+            'How long a consumer has been paused; no sample unless it is.'),
+        (28, 'snapshot', 'sequential_inbox_snapshot_age_transactions', 'gauge', 'transactions',
+            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'
         UNION ALL SELECT * FROM @extschema@._inbox_instance_samples() WHERE m.source = 'instance'
         UNION ALL SELECT * FROM @extschema@._inbox_claim_samples() WHERE m.source = 'claim'
         UNION ALL SELECT * FROM @extschema@._inbox_status_samples() WHERE m.source = 'status'
+        UNION ALL SELECT * FROM @extschema@._inbox_snapshot_samples() WHERE m.source = 'snapshot'
         UNION ALL SELECT * FROM @extschema@._inbox_library_samples() WHERE m.source = 'library'
     ) AS s ON s.metric = m.name
     ORDER BY m.place, s.labels;

@@ -88,6 +88,8 @@ BEGIN
             OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(
         opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
+    PERFORM @extschema@._inbox_mark_skipped(
+        message.message_type, message.idempotence_id, message.sequence_instance_id IS NULL);
     -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
     IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
         UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until

@@ -58,8 +58,9 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     nullif(s.next_rotation_at, '-infinity') AS next_rotation_at,
     s.last_run_at, s.last_error, s.last_error_at, s.failures, s.next_run_at,
     @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
-    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures
-FROM @extschema@._inbox_read_status() AS s;
+    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures,
+    r.retention AS ring_retention, r.stream AS ring_retention_stream
+FROM @extschema@._inbox_read_status() AS s, @extschema@._inbox_longest_retention() AS r;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
 SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status',
@@ -72,8 +73,10 @@ SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status
     'housekeeping_interval', 'how often the background worker starts a round, and its time limit in each database',
     'housekeeping_batch_size', 'the batch_size of the background worker',
     'housekeeping_databases', 'the databases of the background worker; NULL: all',
-    'claim_retention', 'how long a claim in the ring protects against duplicates',
-    'dead_letter_retention', 'how long a dead letter is kept',
+    'claim_retention', 'the minimum of ring_retention',
+    'ring_retention', 'how long a claim in the ring protects against duplicates',
+    'ring_retention_stream', 'the stream that asks for it, even if dropped; NULL: claim_retention does',
+    'dead_letter_retention', 'how long a dead letter or a skipped message is kept',
     'rotation_lock_timeout', 'how long a rotation may block new claims; the default grows after failed attempts',
     'notify', 'NOTIFY announces messages that are ready',
     'claim_table_size', 'the size of the current table from which older claims are packed',

@@ -1,4 +1,4 @@
--- Views of stored messages and instances, and inbox_lookup().
+-- Views of stored messages and instances.
 
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
@@ -73,7 +73,7 @@ SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages'
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     nullif(i.retain_until, 'infinity') AS retain_until,
-    m.waiting, m.ready, m.failed, greatest(c.processed - m.skipped, s.processed) AS processed, i.next_position,
+    m.waiting, m.ready, m.failed, greatest(c.processed, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
@@ -87,7 +87,6 @@ CROSS JOIN LATERAL (
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
         array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types,
-        count(*) FILTER (WHERE m.state = 'SKIPPED' AND i.next_position IS NOT NULL) AS skipped,
         range_agg(int8range(m.position, m.position + 1))
             FILTER (WHERE m.position < i.next_position AND m.state <> 'INCOMING' AND NOT m.rejected) AS left_behind
     FROM @extschema@.sequenced_message m
@@ -95,7 +94,7 @@ CROSS JOIN LATERAL (
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
     FROM @extschema@._inbox_processed c
-    WHERE c.instance = i.id) AS c
+    WHERE c.instance = i.id AND (i.next_position IS NULL OR NOT c.is_skipped)) AS c
 -- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
 CROSS JOIN LATERAL (
     SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
@@ -126,36 +125,3 @@ SELECT @extschema@._inbox_comment_columns('inbox_sequences', 'sequence_instance'
     'oldest_waiting_at', 'since when the oldest of them has waited',
     'expiring_soon', 'open, and three quarters of the retention are over',
     'waits_for', 'the same as blocked_on, as an array');
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
-RETURNS TABLE (
-    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
-    attempts integer, last_error text)
-LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT AS $$
-#variable_conflict use_column
-BEGIN
-    PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
-    RETURN QUERY
-        SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
-            coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED'
-                ELSE 'PROCESSED' END),
-            m.attempts, m.last_error
-        FROM (
-            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
-            FROM @extschema@._inbox_claim c
-            WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
-            UNION ALL
-            SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
-                CASE p.kind WHEN 'sequence' THEN p.claimed_to END
-            FROM @extschema@._inbox_packed_claims(inbox_lookup.id1, inbox_lookup.id2) AS p) AS c
-        FULL JOIN (
-            SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
-                CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
-            FROM @extschema@.sequenced_message m
-            WHERE m.message_type = inbox_lookup.id1 AND m.idempotence_id = inbox_lookup.id2) AS m
-        ON m.kind = c.kind;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
-    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
-    'a packed claim was made between claimed_at and attributes ->> claimed_before';

@@ -88,11 +88,19 @@ BEGIN
 END $$;
 
 -- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. A trigger
--- cannot see an ON CONFLICT clause, which therefore never applies.
+-- cannot see an ON CONFLICT clause, which therefore never applies. Its argument has the defaults, because the inserting
+-- role may have no right to call a function.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    replaced text;
 BEGIN
-    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name RETURNING s.value INTO replaced;
+    IF replaced NOT IN (NEW.value, TG_ARGV[0]::jsonb ->> NEW.name) THEN
+        RAISE WARNING 'INSERT has changed the setting % from "%" to "%"', NEW.name, replaced, NEW.value USING
+            DETAIL = 'An INSERT into inbox_setting replaces the row, even with ON CONFLICT DO NOTHING.',
+            HINT = 'Change settings with UPDATE.';
+    END IF;
     RETURN NEW;
 END $$;
 DO $$
@@ -105,8 +113,10 @@ BEGIN
             DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
         END IF;
     ELSE
-        CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
-            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting();
+        EXECUTE format(
+            'CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
+                FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting(%L)',
+            (SELECT jsonb_object_agg(d.name, d.value) FROM @extschema@._inbox_default_settings() d));
         ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;  -- also for a subscription
     END IF;
 END $$;

@@ -9,7 +9,7 @@
 --     not processed   WAITING or READY   waits for its predecessors, or for a consumer
 --     not processed   INCOMING           was put while its instance was locked, and has no place yet
 --     processed       none               was processed
---     processed       SKIPPED            was skipped by an operator
+--     processed       SKIPPED            was skipped by an operator. Either row can expire first
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
 --
 -- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
@@ -180,7 +180,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
 COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
     'position ordering: positions before next_position that were not processed';
-COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
+COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance: the odd numbers';
 COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
@@ -193,6 +193,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
     attempts             integer,
     CONSTRAINT sequential_inbox_idempotence_pkey PRIMARY KEY (message_type, idempotence_id)
 );
+ALTER TABLE @extschema@.sequential_inbox_idempotence ADD COLUMN IF NOT EXISTS attributes jsonb;
 CREATE INDEX IF NOT EXISTS sequential_inbox_idempotence_sequence_instance_id
     ON @extschema@.sequential_inbox_idempotence (sequence_instance_id, message_type);
 COMMENT ON TABLE @extschema@.sequential_inbox_idempotence IS 'Claims of sequenced messages';
@@ -204,6 +205,7 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.created_at IS 'when t
 COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.processed_at IS
     'when the inbox handed it out or an operator skipped it; NULL: not yet';
 COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures before this claim';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attributes IS 'what inbox_annotate() stored';
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
@@ -264,10 +266,10 @@ CREATE INDEX IF NOT EXISTS sequenced_message_leased
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
     ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL))
         WHERE invalid IS NOT NULL;
-CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
+CREATE INDEX IF NOT EXISTS sequenced_message_expiry ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
-      AND (state = 'FAILED' AND next_attempt_at IS NULL
-          OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
+      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED');
+DROP INDEX IF EXISTS @extschema@.sequenced_message_ended;     -- of 0.6.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
@@ -314,8 +316,9 @@ COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
     'finds the messages of a consumer whose type may not be declared';
-COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
-COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
+COMMENT ON INDEX @extschema@.sequenced_message_expiry IS
+    'finds the dead letters and skipped messages that expire first';
+COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message: the even numbers';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
 COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';

@@ -11,15 +11,27 @@ LANGUAGE sql IMMUTABLE RETURN CASE
     THEN retention
 END;
 
--- The indexes can answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statements.
+-- Returns the retention of the ring, and the stream that asks for it, or NULL if claim_retention does. The indexes can
+-- answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statement.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+DECLARE
+    minimum interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    SELECT a.retention, a.name INTO retention, stream
+    FROM (
+        SELECT s.name, @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention)
+        FROM @extschema@.sequence_type s WHERE s.name >= ''
+        UNION ALL
+        SELECT f.sequence_name, f.retention FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''
+    ) AS a (name, retention)
+    WHERE a.retention > minimum
+    ORDER BY a.retention DESC, a.name LIMIT 1;
+    retention := coalesce(retention, minimum);
+END $$;
+
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
 LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    longest interval := @extschema@._inbox_read_setting('claim_retention');
 BEGIN
-    RETURN greatest(
-        longest,
-        (SELECT max(@extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention))
-         FROM @extschema@.sequence_type s WHERE s.name >= ''),
-        (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
+    RETURN (@extschema@._inbox_longest_retention()).retention;
 END $$;

@@ -8,7 +8,10 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
+    now       timestamptz := clock_timestamp();
+    -- Months and days vary in length. In seconds, this agrees with _inbox_has_expired(), which counts back from now.
+    retention interval := make_interval(
+        secs => date_part('epoch', now - (now - @extschema@._inbox_ring_retention())));
 BEGIN
     RETURN least(
         greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),

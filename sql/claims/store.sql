@@ -218,6 +218,14 @@ BEGIN
     RETURN claimed;
 END $$;
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_attributes(ring_name text, key text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.attributes FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = key
+        ORDER BY c.place DESC LIMIT 1);
+END $$;
+
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
 -- table keeps it for a whole retention from now on. Takes the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
@@ -225,6 +233,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer := @extschema@._inbox_enter_ring() % 3;
     key           text;
+    annotated     jsonb;
 BEGIN
     FOREACH key IN ARRAY ARRAY(
         SELECT k.id FROM unnest(keys) AS k (id)
@@ -232,8 +241,12 @@ BEGIN
             SELECT true FROM @extschema@._inbox_plain_claim c
             WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
     LOOP
+        annotated := @extschema@._inbox_ring_attributes(ring_name, key);
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+        IF annotated IS NOT NULL THEN
+            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, annotated);
+        END IF;
     END LOOP;
 END $$;
 
@@ -300,19 +313,34 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim. Takes the gate, and
--- locks the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
+-- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would have more
+-- than "max_bytes". Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(
+    type text, key text, is_plain boolean, new_attributes jsonb, max_bytes integer)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    size integer;
+    ring_name text := CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END;
+    merged    jsonb;
 BEGIN
-    SELECT octet_length((coalesce(c.attributes, '{}') || new_attributes)::text) INTO size
-    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key
-    ORDER BY c.place DESC LIMIT 1;
-    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
-    RETURN @extschema@._inbox_update_plain_claim(type, key, NULL, NULL, new_attributes);
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c
+        SET attributes = coalesce(c.attributes || new_attributes, new_attributes)
+        WHERE c.message_type = type AND c.idempotence_id = key
+        RETURNING c.attributes INTO merged;
+    END IF;
+    IF NOT FOUND AND @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, new_attributes) THEN
+        merged := @extschema@._inbox_ring_attributes(ring_name, key);
+    END IF;
+    PERFORM @extschema@._inbox_check_limit('attributes', octet_length(merged::text), max_bytes, 'bytes');
+    RETURN merged IS NOT NULL;
 END $$;
+
+-- The claim of a skipped message can outlive its record, and must not say then that the message was processed. Takes
+-- the gate, and locks the claim.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_skipped(type text, key text, is_plain boolean) RETURNS boolean
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_annotate_claim(type, key, is_plain, '{"inbox_skipped": true}', NULL) $$;
 
 -- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
 -- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that

@@ -2,12 +2,14 @@
 
 -- The claims that know their instance. Other layers use the next two views.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at, c.attributes
 FROM @extschema@.sequential_inbox_idempotence c;
 
--- The types that are processed in an instance, once for each message.
+-- The types that are processed or skipped in an instance, once for each message.
 CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
-SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@._inbox_instance_claim c
+SELECT c.sequence_instance_id AS instance, c.message_type AS type,
+    (c.attributes @> '{"inbox_skipped": true}') IS TRUE AS is_skipped
+FROM @extschema@._inbox_instance_claim c
 WHERE c.processed_at IS NOT NULL;
 
 -- Since when the retention of each claim in an instance runs.
@@ -15,11 +17,10 @@ CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@._inbox_instance_claim c;
 
--- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
--- the message.
+-- A message of a stream is processed unless it is stored. Its claim usually does not know when: claimed_at may be the
+-- time of a put. The second comparison of the names lets the join start from the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
-SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
-    coalesce(c.processed_at, CASE WHEN m.id IS NULL THEN c.claimed_at END) AS processed_at
+SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id, c.processed_at
 FROM @extschema@._inbox_plain_claim c
 LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
     AND c.consumer = chr(1) || m.message_type
@@ -35,8 +36,7 @@ WHERE c.consumer ^@ chr(1)
 -- views call no function, so that SELECT on inbox_claims is enough to read it.
 CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
 SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2,
-    c.created_at AS claimed_at,
-    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+    c.created_at AS claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
 SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
@@ -68,8 +68,9 @@ SELECT @extschema@._inbox_comment_columns('inbox_claims', 'inbox_claim_0',
     'id2', 'the message id, or the idempotence id',
     'sequence_instance_id', 'the sequence instance; NULL for a plain consumer',
     'processed_at',
-        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed '
-        'with inbox_claim()');
+        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or the time was not '
+        'recorded. inbox_lookup() has the state',
+    'attributes', 'what inbox_annotate() stored, and inbox_skipped for a skipped message');
 
 -- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS

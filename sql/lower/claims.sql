@@ -136,33 +136,20 @@ BEGIN
         ORDER BY given.place);
 END $$;
 
--- Takes the gate, and locks the claim.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
-    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
-    IF jsonb_typeof(attributes) <> 'object' THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
-            'Pass for example ''{"source": "orders"}''.');
-    END IF;
-    RETURN @extschema@._inbox_annotate_claim(consumer, message_id, attributes);
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
-    'merges attributes into the claim of a plain consumer; false: there is no such claim';
-
 -- Locks the claim, then the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    known text;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    known := (@extschema@._inbox_find_message(consumer, message_id, true)).state;
+    IF known = 'SKIPPED' THEN     -- its record may have outlived its claim
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
+    END IF;
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
-    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY'
-        OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id)
-    THEN
+    IF known = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
         RETURN false;
     -- It was put in the meantime.
     ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN

@@ -1,9 +1,10 @@
 -- Housekeeping of instances and stored messages.
 -- Access: operator.
 
--- Deletes the expired dead letters of plain consumers. The instance of a stream may never be deleted, so its old
--- messages expire one by one, too: dead letters that hold nothing back, and the error texts of skipped messages, which
--- can contain personal data. Returns the number of changes. Locks only records, and skips locked ones.
+-- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
+-- stream may never be deleted, so its dead letters that hold nothing back expire one by one, too. A position that is
+-- skipped before its turn only loses its error texts, because _inbox_advance() needs the record to pass it. Returns the
+-- number of changes. Locks only records, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -13,29 +14,34 @@ BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
         WHERE m.state_changed_at < ended_before
-          AND isfinite(m.state_changed_at)     -- with the next two lines, the predicate of the index
-          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at)
-              OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
-          AND (m.state = 'SKIPPED' OR m.sequence_instance_id IS NULL OR (
-              SELECT CASE s.ordering
-                  WHEN 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
+          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
+          AND (m.sequence_instance_id IS NULL OR (
+              SELECT CASE
+                  WHEN m.state = 'SKIPPED' THEN m.last_error IS NOT NULL OR m.errors <> '[]'
+                      OR (m.position >= i.next_position AND NOT m.rejected) IS NOT TRUE
+                  WHEN NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN false
+                  WHEN s.ordering = 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
                   ELSE m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken'
                       OR NOT EXISTS (
                           SELECT FROM @extschema@.sequenced_message w
                           WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
               END
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
-    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state <> 'SKIPPED';
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = ANY (old) AND (m.state <> 'SKIPPED' OR m.rejected OR (
+        SELECT m.position >= i.next_position FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+        IS NOT TRUE);
     UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
     RETURN cardinality(old);
 END $$;
 
--- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
--- a list, returns any of them.
+-- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
+-- retention. Without a list, returns any of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -56,8 +62,8 @@ BEGIN
               SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED'
-                AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state_changed_at > failed_before))
+              WHERE m.sequence_instance_id = i.id AND (m.state_changed_at > failed_before
+                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at)))
         LIMIT batch_size);
 END $$;
 

@@ -1,10 +1,21 @@
 -- Pausing a consumer. A pause takes no lock, so running handlers finish.
 
--- Locks only its own row.
+-- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = inbox_pause.consumer) AND NOT EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.message_type = inbox_pause.consumer AND num_nulls(m.sequence_instance_id) = 1)
+    THEN
+        IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
+            RAISE WARNING USING
+                MESSAGE = format('consumer "%s" is not known', @extschema@._inbox_shorten(consumer)),
+                DETAIL = 'No sequence, stored message or recent claim has this consumer. It is paused anyway.',
+                HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
+        END IF;
+    END IF;
     INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;

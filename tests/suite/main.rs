@@ -15,6 +15,7 @@ mod layers;
 mod limits;
 mod lookups;
 mod metrics;
+mod months;
 mod operation;
 mod order;
 mod packaging;

@@ -227,7 +227,7 @@ fn both_editions_report_the_same_samples() {
         database.execute(include_str!("../../console/example.sql"));
         let version = format!("labels ->> 'extension' = '{}'", env!("CARGO_PKG_VERSION"));
         assert_eq!(samples(&database, &role, "value", &version).len(), 1);
-        let exact = "CASE WHEN name !~ 'seconds|claim_table' THEN value END";
+        let exact = "CASE WHEN name !~ 'seconds|claim_table|snapshot' THEN value END";
         samples(&database, &role, exact, "type <> 'info'")
     });
     assert!(standalone.contains(&"dead_letters consumer=billing 4".to_owned()));

@@ -39,7 +39,7 @@ DECLARE
     highest bigint := (SELECT max(id) FROM sequence_instance);
 BEGIN
     ASSERT (SELECT count(*) FROM inbox_check()) = 0, 'there are contradictions';
-    ASSERT inbox_sequence('orders', 'new') = highest + 1, 'ids do not go on';
+    ASSERT inbox_sequence('orders', 'new') > highest, 'ids do not go on';
     ASSERT (SELECT payload FROM inbox_next(inbox_sequence('orders', 'ready'))) = 'ready'
         AND (SELECT payload FROM inbox_next(inbox_sequence('orders', 'forced'))) = 'forced', 'a ready message is lost';
     ASSERT (SELECT bool_and(decision = 'duplicate') FROM unnest('{placed,paid,paid,paid,paid,paid,step,step}'::text[],

@@ -71,15 +71,15 @@ fn long_errors_are_shortened() {
         "/contexts/1",
         "/messages",
         "/messages?status=dead",
-        "/messages/1",
+        "/messages/2",
     ] {
         let (status, page) = console.get(path);
         assert_eq!(status, 200, "{page}");
         assert!(page.len() < 200_000, "{path}: {} bytes", page.len());
     }
-    let (_, page) = console.get("/messages/1");
-    assert!(page.contains("href=\"/messages/1/error\""), "{page}");
-    let (_, error) = console.get("/messages/1/error");
+    let (_, page) = console.get("/messages/2");
+    assert!(page.contains("href=\"/messages/2/error\""), "{page}");
+    let (_, error) = console.get("/messages/2/error");
     assert!(error.len() == 800_003 && error.ends_with("end"));
 }
 

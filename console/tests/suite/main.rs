@@ -519,7 +519,7 @@ fn hostile_names_are_only_text() {
             "/",
             "/messages",
             "/messages?status=ready",
-            "/messages/1",
+            "/messages/2",
             "/contexts?search=o",
         ] {
             browser.open(&console.url(path));
@@ -685,7 +685,7 @@ fn everybody_can_use_it() {
             ("search", "/contexts?search=4711", 560),
             ("context", "/contexts?search=order-4711", 670),
             ("positions", "/contexts?search=account-12", 690),
-            ("message", "/messages/1", 560),
+            ("message", "/messages/2", 560),
             ("all", "/messages", 690),
             ("dead-letters", "/messages?status=dead", 690),
             ("waiting", "/messages?status=waiting", 690),

@@ -184,7 +184,8 @@ fn compares_bytes(collation: Oid) -> bool {
     collation == pg_sys::InvalidOid || unsafe { pg_sys::get_collation_isdeterministic(collation) }
 }
 
-/// Whether nobody has added a column, or changed a type, a default or NOT NULL.
+/// Whether nobody has added a column, or changed a type, a default or NOT NULL. Further `jsonb` columns stay NULL, and do no harm:
+/// the claims of instances have `attributes` since 0.7.0, and lack them with older scripts.
 fn has_original_columns(table: &PgRelation, shape: &Shape, claims: &Claims) -> bool {
     let columns = table.tuple_desc();
     // SAFETY: the table has the column. The node is only cast after its tag was checked.
@@ -193,9 +194,10 @@ fn has_original_columns(table: &PgRelation, shape: &Shape, claims: &Claims) -> b
         pgrx::is_a(default, pg_sys::NodeTag::T_FuncExpr)
             && (*default.cast::<pg_sys::FuncExpr>()).funcid == pg_sys::F_CLOCK_TIMESTAMP.into()
     };
-    columns.len() == shape.columns.len()
+    columns.len() >= shape.columns.len()
         && columns.iter().enumerate().all(|(place, column)| {
-            (column.atttypid, column.atttypmod) == (shape.columns[place].1, -1)
+            let kind = shape.columns.get(place).map_or(pg_sys::JSONBOID, |it| it.1);
+            (column.atttypid, column.atttypmod) == (kind, -1)
                 && column.attnotnull == (place <= claims.time_column)
                 && column.atthasdef == (place == claims.time_column)
         })

@@ -1,5 +1,5 @@
 # Operators and consumers want the same message (G1, G6, G8). The second one waits. Then it gets false, duplicate
-# or the message. Message 1 is ready.
+# or the message. Message 2 is ready.
 #
 #     consumer   inbox_next() = message ---------------- commit      or  rollback
 #     operator                         skip ...waits...         = f      = t
@@ -19,7 +19,7 @@ setup
 session consumer
 step c_begin    { BEGIN; }
 step c_next     { SELECT idempotence_id FROM inbox_next(1); }
-step c_fail     { SELECT inbox_fail_message(1, 'broken'); }
+step c_fail     { SELECT inbox_fail_message(2, 'broken'); }
 step c_resend   { SELECT decision FROM inbox_receive('second', '2', 'order-1'); }
 step c_third    { SELECT decision FROM inbox_receive('third', '3', 'order-1'); }
 step c_entry    { SELECT decision FROM inbox_receive('entry', 'e1', 'account-1', "position" => 1); }
@@ -30,12 +30,12 @@ step c_rollback { ROLLBACK; }
 session operator
 step o_begin    { BEGIN; }
 step o_snapshot { BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM sequence_type; }
-step o_retry    { SELECT inbox_retry(1); }
-step o_skip     { SELECT inbox_skip(1); }
+step o_retry    { SELECT inbox_retry(2); }
+step o_skip     { SELECT inbox_skip(2); }
 step o_close    { SELECT inbox_close(1); }
-step o_skip_gap { SELECT inbox_skip_gap(2); }
-step o_lock     { SELECT inbox_skip_gap(3); }
-step o_fail     { SELECT inbox_fail('entry', 'failed', 3, "position" => 1); }
+step o_skip_gap { SELECT inbox_skip_gap(3); }
+step o_lock     { SELECT inbox_skip_gap(5); }
+step o_fail     { SELECT inbox_fail('entry', 'failed', 5, "position" => 1); }
 step o_commit   { COMMIT; }
 step o_rollback { ROLLBACK; }
 

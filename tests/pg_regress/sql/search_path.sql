@@ -79,7 +79,7 @@ SELECT blocked_on FROM inbox.inbox_sequences;
 SELECT decision, released FROM inbox.inbox_receive('a', '1', 'x');
 SELECT idempotence_id FROM inbox.inbox_next(1);
 SELECT decision, message_id FROM inbox.inbox_receive('c', '2', 'y', 'payload', "position" => 2);
-SELECT inbox.inbox_fail_message(5), inbox.inbox_retry(5), inbox.inbox_force(5), inbox.inbox_skip(5), inbox.inbox_skip_gap(2), inbox.inbox_force_all(2), inbox.inbox_close(2);
+SELECT inbox.inbox_fail_message(10), inbox.inbox_retry(10), inbox.inbox_force(10), inbox.inbox_skip(10), inbox.inbox_skip_gap(3), inbox.inbox_force_all(3), inbox.inbox_close(3);
 BEGIN;
 SELECT inbox.inbox_put('s', '2', 'z', 'p', 'a'), inbox.inbox_put_batch('s', '{2}', '{z}', '{p}', '{b}'),
     inbox.inbox_record_failure('p', '5', payload_text => 'p');

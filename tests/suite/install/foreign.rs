@@ -13,7 +13,7 @@ fn namesakes() -> Vec<String> {
     let query = "SELECT format('CREATE %s %s(%s) LANGUAGE sql AS ''''', kind, name, oidvectortypes(proargtypes))
         FROM _inbox_objects() JOIN pg_proc ON oid = id WHERE kind = 'PROCEDURE'
         UNION ALL SELECT format('CREATE FUNCTION %s(%s) RETURNS void LANGUAGE sql AS ''''', name, oidvectortypes(proargtypes))
-        FROM _inbox_objects() JOIN pg_proc ON oid = id WHERE kind = 'FUNCTION' AND (NOT is_internal OR name = '_inbox_ring_retention')
+        FROM _inbox_objects() JOIN pg_proc ON oid = id WHERE kind = 'FUNCTION' AND (NOT is_internal OR name IN ('_inbox_ring_retention', '_inbox_look_up'))
         UNION ALL SELECT format('CREATE %s %s AS SELECT', kind, name) FROM _inbox_objects() WHERE kind IN ('TABLE', 'VIEW')";
     lines(&installed(INBOX_SQL), query).into_iter().collect()
 }

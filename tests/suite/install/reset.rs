@@ -37,6 +37,8 @@ fn a_reset_forgets_messages_and_keeps_the_configuration() {
                 "sequence_type"
             ]
         );
+        // `fill` rotates the ring each 7 days, and later declares a longer retention.
+        service.run("UPDATE sequence_type SET retention = '14 days'");
         fill(&mut service);
         goes_on(&mut service);
     }

@@ -5,4 +5,4 @@ mod cost;
 mod loss;
 mod order;
 mod outage;
-mod session;
+pub mod session;
