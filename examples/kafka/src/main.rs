@@ -10,7 +10,7 @@
 
 use std::{env, time::Duration};
 
-use deadpool_postgres::{Manager, Object, Pool};
+use deadpool_postgres::{Manager, Pool};
 use futures_util::StreamExt;
 use rdkafka::{
     ClientConfig, Message as _,
@@ -76,7 +76,6 @@ async fn process(
         if let Err(error) = result
             && !error.is_stored()
         {
-            discard(client);
             return Err(error.into());
         }
     }
@@ -91,20 +90,13 @@ async fn sweep(
 ) -> Result<(), HandlerError> {
     while pause(stop).await {
         let swept = async {
-            let mut client = pool.get().await?;
-            let swept = inbox.sweep_batch(&mut client, handle).await;
-            Ok::<_, HandlerError>(swept.inspect_err(|_| discard(client))?)
+            Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
         };
         if let Err(error) = swept.await {
             eprintln!("the sweep will be repeated: {error}");
         }
     }
     Ok(())
-}
-
-/// After a failover, a connection to the old primary stays healthy, but cannot write.
-fn discard(client: Object) {
-    drop(Object::take(client));
 }
 
 /// Waits a second. Returns `false` if the program must stop.
@@ -160,8 +152,10 @@ struct Item {
 /// Your business logic. Naming the message that failed spares the client a search for it.
 fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
     Box::pin(async move {
+        // A tombstone only deletes its key from a compacted topic, and reserves nothing.
+        let messages: Vec<_> = messages.iter().filter(|it| !it.is_tombstone).collect();
         let mut skus = Vec::new();
-        for message in messages {
+        for message in &messages {
             // If this fails, the message becomes a dead letter at once.
             skus.push(message.json::<Item>()?.sku);
         }
