@@ -53,6 +53,7 @@ fuzz: setup ## random concurrent histories (MINUTES=n SEED=n)
 	@scripts/install-extension.sh dev
 	@$(with_postgres) heading "fuzzing the extension" && $(fuzzer) --install extension
 	@$(with_postgres) heading "fuzzing inbox.sql" && $(fuzzer) --install client/inbox.sql
+	@$(with_postgres) heading "comparing both" && $(fuzzer) --install extension --compare client/inbox.sql
 
 chaos_test = cargo run --quiet --package inbox-chaos -- $(SEED:%=--seed=%) $(CONSUMERS:%=--consumers=%)
 chaos: install ## kill consumers, sessions, servers and brokers (DURATION=seconds SEED=n)

@@ -3,6 +3,8 @@
 //! Each history uses only a few messages and a random subset of the actions. A fault that needs five
 //! particular calls is then far more likely than if every history drew from everything.
 
+pub mod traffic;
+
 use fastrand::Rng;
 
 use crate::{
@@ -30,7 +32,7 @@ const RUSHES: usize = 3;
 const SOLO_CALLS: usize = 30;
 
 /// The functions and options that the inbox under test has.
-#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Api {
     /// Those of version 0.4.0, whose known faults show what the fuzzer can find.
     Old,
@@ -79,6 +81,8 @@ struct Generator {
     /// The current messages. They are few, so that sessions get in each other's way.
     messages: Vec<&'static Message>,
     actions: Vec<Action>,
+    /// The usual context of the messages, and another one.
+    contexts: [Context; 2],
     /// Whether the same id is sent in several contexts.
     mixes_contexts: bool,
     /// Whether streams also get messages without a context. Only the protocol knows these as the same ones.
@@ -90,17 +94,7 @@ struct Generator {
 
 /// Returns the history of a seed: always the same one.
 pub fn history(seed: u64, sessions: usize, api: Api) -> History {
-    let mut rng = Rng::with_seed(seed);
-    let mut generator = Generator {
-        mixes_contexts: rng.bool(),
-        omits_contexts: api >= Api::Protocol && rng.u8(..5) == 0,
-        takes_new: api >= Api::Protocol && rng.u8(..4) == 0,
-        rng,
-        api,
-        messages: Vec::new(),
-        actions: Vec::new(),
-        days_left: MOST_DAYS,
-    };
+    let mut generator = Generator::new(Rng::with_seed(seed), api);
     let mut history = History::new();
     match seed % 8 {
         0 => {
@@ -122,6 +116,20 @@ pub fn history(seed: u64, sessions: usize, api: Api) -> History {
 }
 
 impl Generator {
+    fn new(mut rng: Rng, api: Api) -> Self {
+        Self {
+            mixes_contexts: rng.bool(),
+            omits_contexts: api >= Api::Protocol && rng.u8(..5) == 0,
+            takes_new: api >= Api::Protocol && rng.u8(..4) == 0,
+            rng,
+            api,
+            messages: Vec::new(),
+            actions: Vec::new(),
+            contexts: [CONTEXTS[0], CONTEXTS[1]],
+            days_left: MOST_DAYS,
+        }
+    }
+
     fn one_in(&mut self, chances: u8) -> bool {
         self.rng.u8(..chances) == 0
     }
@@ -385,7 +393,8 @@ impl Generator {
     }
 
     fn context(&mut self) -> Context {
-        CONTEXTS[usize::from(self.mixes_contexts && self.one_in(3))]
+        let is_other = self.mixes_contexts && self.one_in(3);
+        self.contexts[usize::from(is_other)]
     }
 
     fn delivery(&mut self, message: &'static Message) -> Delivery {

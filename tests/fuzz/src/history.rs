@@ -84,6 +84,8 @@ pub enum Call {
     Resume(&'static str),
     /// A worker leases stored messages.
     Poll(Poll),
+    /// A worker leases the stored messages of a consumer, and takes them.
+    Work(&'static str),
     /// A consumer asks for a stored message: of one instance or of any, for one owner or for all.
     Next(Option<(&'static str, Context)>, Option<&'static str>),
     /// An operator calls `inbox_retry`, `inbox_force` or `inbox_skip`.
@@ -108,6 +110,8 @@ pub enum Call {
     Housekeeping,
     /// Somebody calls the procedure `inbox_run_housekeeping`, outside of a transaction.
     RunHousekeeping,
+    /// The extension writes its filter of sealed claims, if that is outdated.
+    WriteFilter,
     /// Monitoring calls `inbox_metrics`.
     Metrics,
     /// A test suite calls `inbox_reset`.
@@ -192,6 +196,15 @@ pub enum Wait {
     No,
 }
 
+/// What ends the wait of a call.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Timeout {
+    /// `lock_timeout`.
+    Lock,
+    /// `statement_timeout`.
+    Statement,
+}
+
 /// A step of a session.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Step {
@@ -211,6 +224,8 @@ pub enum Step {
     Kill,
     /// Calls the inbox.
     Call(Call),
+    /// Calls it outside of a transaction, with a timeout that only ends the call if it has to wait.
+    Impatient(Call, Timeout),
     /// Makes the call again and again, while other sessions do the same. This finds races within a statement.
     Repeat(Call),
 }
@@ -222,7 +237,7 @@ impl Step {
     /// The call, if the step is one.
     pub fn call(&self) -> Option<Call> {
         match self {
-            Self::Call(call) | Self::Repeat(call) => Some(*call),
+            Self::Call(call) | Self::Impatient(call, _) | Self::Repeat(call) => Some(*call),
             _ => None,
         }
     }
@@ -235,6 +250,7 @@ impl Step {
     /// Whether the step may wait for another transaction, however long that stays open.
     pub fn may_wait(&self) -> bool {
         match self.call() {
+            _ if matches!(self, Self::Impatient(..)) => false,
             // inbox_sequence() waits while another transaction creates the instance.
             Some(Call::Deliver((message, _), Via::Claim(Wait::No))) => !message.is_plain(),
             Some(Call::Next(instance, _)) => instance.is_some(),

@@ -1,9 +1,9 @@
 //! Runs the schedule fuzzer. `--help` shows the options.
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
 use clap::Parser;
-use inbox_fuzz::run::{Options, fuzz};
+use inbox_fuzz::run::{Installation, Options, fuzz};
 
 /// Runs random concurrent histories against sequential_inbox, and prints one that breaks a
 /// guarantee.
@@ -23,7 +23,10 @@ struct Arguments {
     keep_going: bool,
     /// "extension", or an SQL file that installs the inbox.
     #[arg(long, default_value = "extension")]
-    install: PathBuf,
+    install: Installation,
+    /// Another installation. Runs mostly ordinary traffic on both, and prints a history in which they differ.
+    #[arg(long)]
+    compare: Option<Installation>,
     /// A server to use. Without it, one is started.
     #[arg(long)]
     dsn: Option<String>,
@@ -32,12 +35,13 @@ struct Arguments {
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
     let histories = arguments.histories.unwrap_or(u64::MAX);
-    let is_extension = arguments.install.as_os_str() == "extension";
+    let is_extension = arguments.install == Installation::Extension;
     let summary = fuzz(&Options {
         seeds: arguments.seed..arguments.seed.saturating_add(histories),
         keep_going: arguments.keep_going,
         duration: Duration::from_secs(arguments.seconds),
-        install: (!is_extension).then_some(arguments.install),
+        install: arguments.install,
+        compare: arguments.compare,
         dsn: arguments.dsn,
     })?;
     println!(
@@ -46,8 +50,10 @@ fn main() -> anyhow::Result<ExitCode> {
     );
     if is_extension {
         println!(
-            "{} takes were compiled, {} ran in SQL",
-            summary.compiled_takes, summary.forwarded_takes
+            "{} takes were compiled ({}%), {} ran in SQL",
+            summary.compiled_takes,
+            summary.compiled_percent(),
+            summary.forwarded_takes
         );
     }
     for violation in summary.violations.values() {

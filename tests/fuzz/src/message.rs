@@ -1,6 +1,9 @@
 //! The consumers and their messages. `setup.sql` declares the sequences.
 
-use std::fmt::{self, Display, Formatter};
+use std::{
+    fmt::{self, Display, Formatter},
+    sync::LazyLock,
+};
 
 /// How a consumer orders its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -133,6 +136,58 @@ pub const FAMILIES: &[&[Message]] = &[
         arriving("u", "u", "u3"),
     ],
 ];
+
+/// The messages of a context, in the order in which they may run.
+#[derive(Debug)]
+pub struct Flow {
+    /// The context. A plain consumer has none.
+    pub context: Context,
+    /// The messages. No other flow has their ids.
+    pub messages: Vec<Message>,
+}
+
+/// Ordinary traffic: the flows of each consumer. The judges do not know these messages.
+pub static FLOWS: LazyLock<Vec<Vec<Flow>>> = LazyLock::new(|| {
+    use Ordering::{Arrival, Conditions, Plain, Position};
+    let consumers: [(_, _, &[&str]); 8] = [
+        ("billing", Plain, &["billing"; 7]),
+        ("s", Conditions, &["A", "D", "A", "B", "B", "C", "D"]),
+        ("k", Conditions, &["H", "K", "K"]),
+        ("p", Position, &["E", "E", "E", "E", "E", "E", "F"]),
+        ("z", Position, &["z"; 7]),
+        ("j", Position, &["j"; 7]),
+        ("a", Arrival, &["G", "I", "G", "G", "I", "I", "G"]),
+        ("u", Arrival, &["u"; 7]),
+    ];
+    let flows = |(owner, ordering, kinds): (&'static str, _, &[&'static str])| {
+        let flow = |context| {
+            let message = |(&kind, position): (_, usize)| Message {
+                ordering,
+                stage: if ordering == Position {
+                    position.to_string().leak()
+                } else {
+                    kind
+                },
+                ..typed(
+                    owner,
+                    kind,
+                    format!("{owner}_{context}_{position}").leak(),
+                    &[],
+                )
+            };
+            Flow {
+                context: if ordering == Plain {
+                    NO_CONTEXT
+                } else {
+                    context
+                },
+                messages: kinds.iter().zip(1..).map(message).collect(),
+            }
+        };
+        ["c1", "c2", "c3", "c4", "c5", "c6"].map(flow).into()
+    };
+    consumers.map(flows).into()
+});
 
 impl Message {
     /// All messages.

@@ -11,16 +11,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use throwaway_cluster::Cluster;
 use tokio::task::{JoinSet, LocalSet};
 use tokio_postgres::Config;
 
 use crate::{
+    compare::Pair,
     finish::finish,
-    generate::{self, Api},
+    generate::{self, Api, traffic},
     history::History,
-    judge::{self, Violation},
+    judge::{self, Verdict, Violation},
     world::{End, World, connect},
 };
 
@@ -30,8 +31,30 @@ const WORLDS: u64 = 6;
 /// The most sessions of a history.
 const SESSIONS: usize = 5;
 
+/// The databases that the others are copied from.
+const TESTED: &str = "inbox_fuzz";
+const COMPARED: &str = "inbox_fuzz_compared";
+
 /// After so many histories, a world removes dead rows.
 const HISTORIES_UNTIL_VACUUM: usize = 100;
+
+/// What installs the inbox.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Installation {
+    /// `CREATE EXTENSION`.
+    Extension,
+    /// An SQL file.
+    File(PathBuf),
+}
+
+impl From<&str> for Installation {
+    fn from(argument: &str) -> Self {
+        match argument {
+            "extension" => Self::Extension,
+            file => Self::File(file.into()),
+        }
+    }
+}
 
 /// What to test, and for how long.
 #[derive(Debug, Clone)]
@@ -42,8 +65,10 @@ pub struct Options {
     pub duration: Duration,
     /// Whether to go on after a violation, and look for other ones.
     pub keep_going: bool,
-    /// The file that installs the inbox. Without it, the extension is created.
-    pub install: Option<PathBuf>,
+    /// The inbox under test.
+    pub install: Installation,
+    /// Another one that must behave in the same way. Then the histories are mostly ordinary traffic.
+    pub compare: Option<Installation>,
     /// A server with `track_commit_timestamp`, `deadlock_timeout = '15ms'` and without autovacuum.
     /// Without it, one is started.
     pub dsn: Option<String>,
@@ -56,7 +81,7 @@ pub struct Summary {
     pub histories: usize,
     /// How many steps they had.
     pub steps: usize,
-    /// With the extension: how many calls of `inbox_take` its library has answered.
+    /// If the inbox under test is the extension: how many calls of `inbox_take` its library has answered.
     pub compiled_takes: i64,
     /// How many it has left to SQL.
     pub forwarded_takes: i64,
@@ -64,7 +89,44 @@ pub struct Summary {
     pub violations: BTreeMap<String, String>,
 }
 
-/// What the worlds of a run share.
+impl Summary {
+    /// The share of the takes that the library has answered.
+    pub fn compiled_percent(&self) -> i64 {
+        100 * self.compiled_takes / (self.compiled_takes + self.forwarded_takes).max(1)
+    }
+}
+
+/// Where histories run, and what they are examined for.
+enum Trial {
+    Guarantees(Box<World>),
+    Differences(Box<Pair>),
+}
+
+impl Trial {
+    fn history(&self, seed: u64, api: Api) -> History {
+        match self {
+            Self::Guarantees(_) => generate::history(seed, SESSIONS, api),
+            Self::Differences(_) => traffic::history(seed, api),
+        }
+    }
+
+    async fn examine(&mut self, history: &History, api: Api) -> Result<Verdict> {
+        match self {
+            Self::Guarantees(world) => examine(world, history, api).await,
+            Self::Differences(pair) => pair.examine(history).await,
+        }
+    }
+
+    /// The first one has the inbox under test.
+    fn worlds(&self) -> &[World] {
+        match self {
+            Self::Guarantees(world) => std::slice::from_ref(world),
+            Self::Differences(pair) => &pair.worlds,
+        }
+    }
+}
+
+/// What the trials of a run share.
 struct Search {
     options: Options,
     api: Api,
@@ -80,10 +142,10 @@ pub fn fuzz(options: &Options) -> Result<Summary> {
 }
 
 /// Runs given histories, and returns the guarantee that each one breaks.
-pub fn replay(file: Option<PathBuf>, histories: &[History]) -> Result<Vec<Option<String>>> {
+pub fn replay(inbox: &Installation, histories: &[History]) -> Result<Vec<Option<String>>> {
     on_server(None, async |config| {
-        let api = install(file, &config).await?;
-        let mut world = World::open(copy_database(&config, 0).await?, SESSIONS).await?;
+        let api = install(inbox, TESTED, &config).await?;
+        let mut world = World::open(copy_database(&config, TESTED, 0).await?, SESSIONS).await?;
         let mut rules = Vec::new();
         for history in histories {
             rules.push(
@@ -133,7 +195,14 @@ fn start_server() -> Result<Cluster> {
 }
 
 async fn run_worlds(options: &Options, config: Config) -> Result<Summary> {
-    let api = install(options.install.clone(), &config).await?;
+    let mut api = install(&options.install, TESTED, &config).await?;
+    if let Some(other) = &options.compare {
+        api = api.min(install(other, COMPARED, &config).await?);
+        ensure!(
+            api >= Api::Protocol,
+            "a comparison needs inbox_take(), which exists since 0.5.0"
+        );
+    }
     let search = Rc::new(Search {
         options: options.clone(),
         api,
@@ -142,8 +211,14 @@ async fn run_worlds(options: &Options, config: Config) -> Result<Summary> {
     });
     let mut worlds = JoinSet::new();
     for number in 0..WORLDS {
-        let world = World::open(copy_database(&config, number).await?, SESSIONS).await?;
-        worlds.spawn_local(Rc::clone(&search).run(world));
+        let tested = copy_database(&config, TESTED, number).await?;
+        let trial = if options.compare.is_some() {
+            let compared = copy_database(&config, COMPARED, number).await?;
+            Trial::Differences(Pair::open(tested, compared).await?.into())
+        } else {
+            Trial::Guarantees(World::open(tested, SESSIONS).await?.into())
+        };
+        worlds.spawn_local(Rc::clone(&search).run(trial));
     }
     while let Some(world) = worlds.join_next().await {
         world??;
@@ -151,20 +226,27 @@ async fn run_worlds(options: &Options, config: Config) -> Result<Summary> {
     Ok(search.summary.take())
 }
 
-/// Creates the database that the others are copied from.
-async fn install(file: Option<PathBuf>, config: &Config) -> Result<Api> {
+/// Creates a database anew.
+async fn create_database(config: &Config, name: &str, template: &str) -> Result<Config> {
     let server = connect(config).await?;
     server
-        .batch_execute("DROP DATABASE IF EXISTS inbox_fuzz")
+        .batch_execute(&format!("DROP DATABASE IF EXISTS {name}"))
         .await?;
-    server.batch_execute("CREATE DATABASE inbox_fuzz").await?;
-    let install = match &file {
-        Some(file) => {
+    server
+        .batch_execute(&format!("CREATE DATABASE {name} TEMPLATE {template}"))
+        .await?;
+    Ok(config.clone().dbname(name).clone())
+}
+
+/// Creates a database that others are copied from.
+async fn install(inbox: &Installation, name: &str, config: &Config) -> Result<Api> {
+    let install = match inbox {
+        Installation::File(file) => {
             fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?
         }
-        None => "CREATE EXTENSION sequential_inbox".to_owned(),
+        Installation::Extension => "CREATE EXTENSION sequential_inbox".to_owned(),
     };
-    let database = connect(config.clone().dbname("inbox_fuzz")).await?;
+    let database = connect(&create_database(config, name, "template1").await?).await?;
     database
         .batch_execute(&install)
         .await
@@ -189,16 +271,8 @@ async fn install(file: Option<PathBuf>, config: &Config) -> Result<Api> {
     )
 }
 
-async fn copy_database(config: &Config, number: u64) -> Result<Config> {
-    let server = connect(config).await?;
-    let name = format!("inbox_fuzz_{number}");
-    server
-        .batch_execute(&format!("DROP DATABASE IF EXISTS {name}"))
-        .await?;
-    server
-        .batch_execute(&format!("CREATE DATABASE {name} TEMPLATE inbox_fuzz"))
-        .await?;
-    Ok(config.clone().dbname(&name).clone())
+async fn copy_database(config: &Config, template: &str, number: u64) -> Result<Config> {
+    create_database(config, &format!("{template}_{number}"), template).await
 }
 
 impl Search {
@@ -213,13 +287,13 @@ impl Search {
         Some(seed)
     }
 
-    /// Runs histories in one world.
-    async fn run(self: Rc<Self>, mut world: World) -> Result<()> {
+    /// Runs histories one after the other.
+    async fn run(self: Rc<Self>, mut trial: Trial) -> Result<()> {
         for count in 1.. {
             let Some(seed) = self.next_seed() else { break };
-            let history = generate::history(seed, SESSIONS, self.api);
-            let verdict = examine(&mut world, &history, self.api).await?;
-            self.summary.borrow_mut().steps += world.lines().len();
+            let history = trial.history(seed, self.api);
+            let verdict = trial.examine(&history, self.api).await?;
+            self.summary.borrow_mut().steps += trial.worlds()[0].lines().len();
             if let Err(violation) = verdict
                 && !self
                     .summary
@@ -227,18 +301,20 @@ impl Search {
                     .violations
                     .contains_key(&violation.rule)
             {
-                self.note(seed, &violation.rule, &report(&world, &violation));
+                self.note(seed, &violation.rule, &report(&trial, &violation));
                 if let Some(shortest) =
-                    shrink(&mut world, history, self.api, &violation.rule).await?
+                    shrink(&mut trial, history, self.api, &violation.rule).await?
                 {
                     self.note(seed, &violation.rule, &shortest);
                 }
             }
             if count % HISTORIES_UNTIL_VACUUM == 0 {
-                world.vacuum().await?;
+                for world in trial.worlds() {
+                    world.vacuum().await?;
+                }
             }
         }
-        let (compiled, forwarded) = world.takes().await?;
+        let (compiled, forwarded) = trial.worlds()[0].takes().await?;
         let mut summary = self.summary.borrow_mut();
         summary.compiled_takes += compiled;
         summary.forwarded_takes += forwarded;
@@ -252,7 +328,7 @@ impl Search {
 }
 
 /// Runs a history to its end, and judges it.
-async fn examine(world: &mut World, history: &History, api: Api) -> Result<Result<(), Violation>> {
+async fn examine(world: &mut World, history: &History, api: Api) -> Result<Verdict> {
     world.reset().await?;
     world.run(history).await?;
     let mut contradictions = world.check().await?;
@@ -269,7 +345,7 @@ async fn examine(world: &mut World, history: &History, api: Api) -> Result<Resul
 
 /// Removes steps as long as the same guarantee is still broken. Returns the last report.
 async fn shrink(
-    world: &mut World,
+    trial: &mut Trial,
     mut history: History,
     api: Api,
     rule: &str,
@@ -282,9 +358,9 @@ async fn shrink(
         while start < history.len() {
             let mut shorter = history.clone();
             shorter.drain(start..history.len().min(start + size));
-            match examine(world, &shorter, api).await? {
+            match trial.examine(&shorter, api).await? {
                 Err(violation) if violation.rule == rule => {
-                    shortest = Some(report(world, &violation));
+                    shortest = Some(report(trial, &violation));
                     history = shorter;
                     is_shorter = true;
                 }
@@ -299,9 +375,9 @@ async fn shrink(
 }
 
 /// Writes a history as SQL, a line for each step.
-fn report(world: &World, violation: &Violation) -> String {
+fn report(trial: &Trial, violation: &Violation) -> String {
     let mut text = format!("{}: {}\n", violation.rule, violation.details);
-    for (number, line) in world.lines().iter().enumerate() {
+    for (number, line) in trial.worlds()[0].lines().iter().enumerate() {
         let waits = if line.has_waited { "waits, " } else { "" };
         let end = match &line.end {
             End::Killed => "killed",

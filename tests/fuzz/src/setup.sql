@@ -69,6 +69,37 @@ SELECT m.id, concat_ws(' ', m.message_type, m.idempotence_id, coalesce(i.context
 FROM sequenced_message m LEFT JOIN sequence_instance i ON i.id = m.sequence_instance_id
 WHERE m.state <> 'SKIPPED' AND m.idempotence_id NOT LIKE 'invalid:%';
 
+-- Returns the value of a view's column without what differs between two databases that have seen the same history.
+-- Times become hours from now, and row ids become names.
+CREATE FUNCTION fuzz.comparable(key text, value text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    message text;
+BEGIN
+    IF key ~ '_(at|until)$' THEN
+        RETURN round((extract(epoch FROM value::timestamptz) - extract(epoch FROM now())) / 3600);
+    ELSIF key = 'sequence_instance_id' THEN
+        RETURN (SELECT i.name || ' ' || i.context_id FROM sequence_instance i WHERE i.id = value::bigint);
+    END IF;
+    FOR message IN SELECT (regexp_matches(value, 'message (\d+)', 'g'))[1] LOOP
+        value := regexp_replace(value, 'message ' || message || '\M',
+            concat('message ', (SELECT m.idempotence_id FROM sequenced_message m WHERE m.id = message::bigint)));
+    END LOOP;
+    RETURN value;
+END $$;
+
+-- The same for all rows of a view. Their own ids only give them their order.
+CREATE FUNCTION fuzz.comparable_rows(view text, columns text[]) RETURNS SETOF text
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY EXECUTE format($query$
+        SELECT concat('%1$s: ', (
+            SELECT string_agg(c.key || ' = ' || fuzz.comparable(c.key, c.value), ', ' ORDER BY c.key)
+            FROM jsonb_each_text(to_jsonb(v) - 'id') AS c WHERE c.key = ANY ($1)))
+        FROM %1$I v ORDER BY to_jsonb(v) -> 'id', 1$query$, view)
+    USING columns;
+END $$;
+
 -- Makes random ones of these calls until time is up, each in its own transaction. Answers that only say that nothing has
 -- changed are stored once. After an error, the setting fuzz.line has the line of the call.
 CREATE PROCEDURE fuzz.repeat(lines integer[], calls text[], duration interval)

@@ -1,7 +1,7 @@
 //! The SQL of steps and calls.
 
 use crate::{
-    history::{Call, Delay, Poll, Retry, Step, Via, Wait},
+    history::{Call, Delay, Poll, Retry, Step, Timeout, Via, Wait},
     message::{Delivery, Message, NO_CONTEXT},
 };
 
@@ -24,7 +24,18 @@ impl Step {
             Self::Rollback => "ROLLBACK".to_owned(),
             Self::Kill => "\\! kill this session".to_owned(),
             Self::Call(call) => call.sql(),
+            Self::Impatient(call, timeout) => format!("{} \\; {}", timeout.sql(), call.sql()),
             Self::Repeat(call) => format!("{} \\watch 0.001", call.sql()),
+        }
+    }
+}
+
+impl Timeout {
+    /// Sets the timeout for the statements that are sent together with this one.
+    pub fn sql(self) -> &'static str {
+        match self {
+            Self::Lock => "SET LOCAL lock_timeout = '1 ms'",
+            Self::Statement => "SET LOCAL statement_timeout = '20 ms'",
         }
     }
 }
@@ -57,6 +68,10 @@ impl Call {
             Self::Pause(owner) => format!("SELECT inbox_pause('{owner}')"),
             Self::Resume(owner) => format!("SELECT inbox_resume('{owner}')"),
             Self::Poll(arguments) => poll(arguments),
+            Self::Work(owner) => format!(
+                "SELECT concat_ws(' ', id, context, attempts, alone, payload_text, \
+                 fuzz.done(inbox_take('{owner}', id, context, payload, type, \"position\"))) FROM inbox_poll('{owner}', 100, '1 hour', 10, '0')"
+            ),
             Self::FailStored(message, retry) => {
                 let retry = interval(retry);
                 on_stored(
@@ -104,6 +119,7 @@ impl Call {
             Self::Housekeeping => "SELECT concat_ws(' ', CASE WHEN expired > 0 THEN 'expired' END, rotated::text) FROM inbox_housekeeping()".to_owned(),
             Self::PassTime(days) => format!("SELECT fuzz.pass_time({days})"),
             Self::RunHousekeeping => "CALL inbox_run_housekeeping('20 ms')".to_owned(),
+            Self::WriteFilter => "SELECT 'done' FROM _inbox_write_filter()".to_owned(),
             Self::Metrics => "SELECT count(*) = 0 FROM inbox_metrics()".to_owned(),
             Self::Reset => "SELECT inbox_reset()".to_owned(),
             Self::Audit(_) => UNFINISHED.to_owned(),

@@ -11,9 +11,9 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
-use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, error::SqlState};
 
-use crate::history::{Call, History, READ_COMMITTED, Step};
+use crate::history::{Call, History, READ_COMMITTED, Step, Timeout};
 
 /// How long to wait for a statement before asking the server what it waits for.
 const LOOK: Duration = Duration::from_millis(28);
@@ -43,6 +43,9 @@ const ANSWERS: &str = "SELECT line, result, xid::text::bigint, called_at, at, pg
     pg_snapshot_xmax(snapshot)::text::bigint, ARRAY(SELECT xip::text::bigint FROM pg_snapshot_xip(snapshot) AS xip)
     FROM fuzz.answer ORDER BY at, number";
 
+/// BEGIN itself sets those of the transaction.
+const SETTINGS: &str = "SELECT string_agg(name || ' = ' || setting, E'\\n') FROM pg_settings WHERE NOT name ^@ 'transaction_'";
+
 /// A step that a session has taken.
 #[derive(Debug)]
 pub struct Line {
@@ -58,6 +61,8 @@ pub struct Line {
     pub end: End,
     /// How many lines there were then. It may have seen the effects of each of them.
     pub ended_after: usize,
+    /// The settings that its session has then, but did not have at its start. See [`World::watches_settings`].
+    pub changed_settings: Vec<String>,
 }
 
 /// How a statement ended.
@@ -154,6 +159,8 @@ impl Answer {
 struct Session {
     client: Arc<Client>,
     pid: String,
+    /// Its settings at its start, a line for each.
+    settings: String,
     /// The unfinished statement and its line.
     running: Option<(usize, JoinHandle<Result<String, tokio_postgres::Error>>)>,
     is_waiting: bool,
@@ -165,6 +172,8 @@ struct Session {
 
 /// A database and its sessions.
 pub struct World {
+    /// Whether it reads the settings of a session after each step.
+    pub watches_settings: bool,
     config: Config,
     observer: Client,
     sessions: Vec<Session>,
@@ -185,6 +194,7 @@ impl Session {
         let client = connect(config).await?;
         let pid = first_column(client.simple_query("SELECT pg_backend_pid()").await?);
         Ok(Self {
+            settings: first_column(client.simple_query(SETTINGS).await?),
             client: Arc::new(client),
             pid,
             running: None,
@@ -192,6 +202,24 @@ impl Session {
             transaction: None,
             calls: Vec::new(),
         })
+    }
+
+    /// Loading a library only adds settings, which is no change. An aborted transaction cannot tell, but its rollback will.
+    async fn changed_settings(&self) -> Result<Vec<String>> {
+        let now = match self.client.simple_query(SETTINGS).await {
+            Err(error) if error.code() == Some(&SqlState::IN_FAILED_SQL_TRANSACTION) => {
+                return Ok(Vec::new());
+            }
+            rows => first_column(rows?),
+        };
+        let now: HashMap<_, _> = now.lines().filter_map(|it| it.split_once(" = ")).collect();
+        let before = self.settings.lines().filter_map(|it| it.split_once(" = "));
+        let change = |(name, old)| {
+            now.get(name)
+                .filter(|new| **new != old)
+                .map(|new| format!("{name} = {new}"))
+        };
+        Ok(before.filter_map(change).collect())
     }
 
     fn has_declared(&self) -> bool {
@@ -206,7 +234,7 @@ impl Session {
         let procedure = (*step == Step::Call(Call::RunHousekeeping)).then(|| step.sql());
         let sql = match step {
             _ if procedure.is_some() => format!("INSERT INTO fuzz.answer (line) VALUES ({line})"),
-            Step::Call(call) => format!(
+            Step::Call(call) | Step::Impatient(call, _) => format!(
                 "INSERT INTO fuzz.answer (line, result) SELECT {line}, call.* FROM ({}) AS call \
                  RETURNING result",
                 call.sql()
@@ -220,13 +248,38 @@ impl Session {
         }
         self.calls.extend(step.call());
         let client = Arc::clone(&self.client);
+        let step = *step;
         let statement = async move {
             if let Some(procedure) = procedure {
                 client.batch_execute(&procedure).await?;
             }
-            client.simple_query(&sql).await.map(first_column)
+            match step {
+                Step::Impatient(_, timeout) => query_until(timeout, &client, &sql).await,
+                _ => client.simple_query(&sql).await.map(first_column),
+            }
         };
         self.running = Some((line, tokio::spawn(statement)));
+    }
+}
+
+/// On a slow machine, `statement_timeout` would also end a call that does not wait. So a lock timeout finds that out first.
+async fn query_until(
+    timeout: Timeout,
+    client: &Client,
+    sql: &str,
+) -> Result<String, tokio_postgres::Error> {
+    let query = async |timeout: Timeout| {
+        let sql = format!("{}; {sql}", timeout.sql());
+        client.simple_query(&sql).await.map(first_column)
+    };
+    match query(Timeout::Lock).await {
+        Err(error)
+            if timeout == Timeout::Statement
+                && error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
+        {
+            query(timeout).await
+        }
+        end => end,
     }
 }
 
@@ -243,6 +296,7 @@ impl World {
     pub async fn open(config: Config, sessions: usize) -> Result<Self> {
         let observer = connect(&config).await?;
         let mut world = Self {
+            watches_settings: false,
             config,
             observer,
             sessions: Vec::new(),
@@ -255,8 +309,13 @@ impl World {
         Ok(world)
     }
 
-    /// Empties the inbox and the list of steps.
+    /// Empties the inbox and the list of steps, and replaces sessions whose settings have changed.
     pub async fn reset(&mut self) -> Result<()> {
+        if self.lines.iter().any(|it| !it.changed_settings.is_empty()) {
+            for session in 0..self.sessions.len() {
+                self.kill(session).await?;
+            }
+        }
         self.lines.clear();
         self.parties.clear();
         self.observer.batch_execute("SELECT fuzz.reset()").await?;
@@ -264,7 +323,7 @@ impl World {
     }
 
     /// Removes what deleted rows have left in the tables.
-    pub async fn vacuum(&mut self) -> Result<()> {
+    pub async fn vacuum(&self) -> Result<()> {
         self.observer.batch_execute("VACUUM").await?;
         Ok(())
     }
@@ -296,11 +355,34 @@ impl World {
 
     /// How many calls of `inbox_take` the extension's library has answered, and how many SQL has.
     pub async fn takes(&self) -> Result<(i64, i64)> {
+        for session in &self.sessions {
+            // The second statement is answered after the flush.
+            for _ in 0..2 {
+                session
+                    .client
+                    .batch_execute("SELECT pg_stat_force_next_flush()")
+                    .await?;
+            }
+        }
         let row = self
             .observer
             .query_one(include_str!("../../support/takes.sql"), &[])
             .await?;
         Ok((row.get(0), row.get(1)))
+    }
+
+    /// Returns the columns of a view, if it exists.
+    pub async fn columns(&self, view: &str) -> Result<Vec<String>> {
+        let query = "SELECT attname::text FROM pg_attribute WHERE attrelid = to_regclass($1)";
+        let rows = self.observer.query(query, &[&view]).await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// Returns these columns of a view, in a form that another database can have, too.
+    pub async fn rows(&self, view: &str, columns: &[String]) -> Result<Vec<String>> {
+        let query = "SELECT fuzz.comparable_rows($1, $2)";
+        let rows = self.observer.query(query, &[&view, &columns]).await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     /// The contradictions in the stored state.
@@ -359,6 +441,7 @@ impl World {
                 has_waited: false,
                 end: End::Answer(String::new()),
                 ended_after,
+                changed_settings: Vec::new(),
             }));
         let mut running = Vec::new();
         for (number, session) in self.sessions.iter().enumerate() {
@@ -443,6 +526,7 @@ impl World {
             has_waited: false,
             end: End::Killed,
             ended_after: self.lines.len() + 1,
+            changed_settings: Vec::new(),
         });
         if step == Step::Kill {
             self.kill(session).await?;
@@ -535,6 +619,10 @@ impl World {
             Ok(answer) => End::Answer(answer),
             Err(error) => End::from_error(&error, &self.parties),
         };
+        // After BEGIN, the query would take the snapshot.
+        if self.watches_settings && !matches!(self.lines[line].step, Step::Begin(_)) {
+            self.lines[line].changed_settings = session.changed_settings().await?;
+        }
         Ok(())
     }
 

@@ -1,15 +1,15 @@
-//! A short run with the extension, and one with `client/inbox.sql`. `make fuzz` runs longer.
+//! A short run with the extension, one with `client/inbox.sql`, and one that compares them. `make fuzz` runs longer.
 
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fs, time::Duration};
 
 use inbox_fuzz::{
     generate::{self, Api},
     history::{Call, Delay, History, Poll, READ_COMMITTED, Retry, Step, Via, Wait},
     message::Message,
-    run::{Options, Summary, fuzz, replay},
+    run::{Installation, Options, Summary, fuzz, replay},
 };
 
 const INBOX_SQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/inbox.sql");
@@ -23,12 +23,17 @@ const INBOX_0_5_0: &str = concat!(
 );
 
 /// Runs the same histories on every machine.
-fn short_run(install: Option<PathBuf>) -> Summary {
+fn short_run(install: Installation) -> Summary {
+    run(200, install, None)
+}
+
+fn run(histories: u64, install: Installation, compare: Option<Installation>) -> Summary {
     let options = Options {
-        seeds: 1..201,
+        seeds: 1..histories + 1,
         duration: Duration::MAX,
         keep_going: false,
         install,
+        compare,
         dsn: None,
     };
     let summary = fuzz(&options).unwrap();
@@ -42,7 +47,7 @@ fn violations(summary: &Summary) -> String {
 
 #[test]
 fn the_extension_keeps_its_guarantees() {
-    let summary = short_run(None);
+    let summary = short_run(Installation::Extension);
     let violations = violations(&summary);
     assert!(violations.is_empty(), "{violations}");
     assert!(
@@ -53,7 +58,7 @@ fn the_extension_keeps_its_guarantees() {
 
 #[test]
 fn inbox_sql_keeps_its_guarantees() {
-    let violations = violations(&short_run(Some(INBOX_SQL.into())));
+    let violations = violations(&short_run(INBOX_SQL.into()));
     assert!(violations.is_empty(), "{violations}");
 }
 
@@ -65,11 +70,45 @@ fn a_broken_guarantee_is_found() {
     let broken = folder.path().join("broken.sql");
     fs::write(&broken, inbox.replace("CURSOR WITH HOLD", "CURSOR")).unwrap();
 
-    let violations = violations(&short_run(Some(broken)));
+    let violations = violations(&short_run(Installation::File(broken)));
     assert!(
         violations.contains("committed without inbox_done()"),
         "{violations}"
     );
+}
+
+#[test]
+fn both_editions_treat_ordinary_traffic_alike() {
+    let summary = run(40, Installation::Extension, Some(INBOX_SQL.into()));
+    let violations = violations(&summary);
+    assert!(violations.is_empty(), "{violations}");
+    assert!(summary.compiled_percent() > 50, "{summary:?}");
+}
+
+/// Each fault shows in only one way. The traffic must reach it, and the report must be short.
+#[test]
+fn a_planted_difference_is_found() {
+    let folder = tempfile::tempdir().unwrap();
+    let broken = folder.path().join("broken.sql");
+    for (change, rule) in [
+        ("RAISE division_by_zero", "different answers"),
+        ("NEW.created_at := '2000-01-01'", "different views"),
+        ("SET enable_sort = off", "a call changes a setting"),
+    ] {
+        let fault = format!(
+            "CREATE FUNCTION fault() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {change}; RETURN NEW; END $$;
+             CREATE TRIGGER fault BEFORE INSERT ON sequence_instance FOR EACH ROW EXECUTE FUNCTION fault();"
+        );
+        fs::write(&broken, fs::read_to_string(INBOX_SQL).unwrap() + &fault).unwrap();
+        let summary = run(
+            3,
+            Installation::Extension,
+            Some(Installation::File(broken.clone())),
+        );
+        assert_eq!(Vec::from_iter(summary.violations.keys()), [rule]);
+        let report = violations(&summary);
+        assert!(report.lines().count() < 8, "{report}");
+    }
 }
 
 fn statements() -> BTreeSet<String> {
@@ -144,7 +183,7 @@ fn known_faults_are_recognized() {
     ];
     let histories: [History; 4] =
         faults.map(|(_, calls)| calls.iter().map(|it| (0, Step::Call(*it))).collect());
-    let broken_by = |file: &str| replay(Some(file.into()), &histories).unwrap();
+    let broken_by = |file: &str| replay(&file.into(), &histories).unwrap();
 
     assert_eq!(
         broken_by(INBOX_0_4_0),
@@ -215,7 +254,7 @@ fn known_faults_of_the_protocol_are_recognized() {
     .into_iter()
     .map(|(rule, history)| (Some(rule.to_owned()), history))
     .unzip();
-    let broken_by = |file: &str| replay(Some(file.into()), &histories).unwrap();
+    let broken_by = |file: &str| replay(&file.into(), &histories).unwrap();
 
     assert_eq!(broken_by(INBOX_0_5_0), rules);
     assert_eq!(broken_by(INBOX_SQL), vec![None; rules.len()]);
@@ -253,5 +292,8 @@ fn a_broken_pause_or_postponement_is_recognized() {
     })
     .unzip();
 
-    assert_eq!(replay(Some(broken), &histories).unwrap(), rules);
+    assert_eq!(
+        replay(&Installation::File(broken), &histories).unwrap(),
+        rules
+    );
 }

@@ -37,9 +37,10 @@ pub struct Violation {
     pub details: String,
 }
 
-type Verdict = Result<(), Violation>;
+/// The first violation in a history, if there is one.
+pub type Verdict = Result<(), Violation>;
 
-fn require(holds: bool, rule: &str, details: impl FnOnce() -> String) -> Verdict {
+pub(crate) fn require(holds: bool, rule: &str, details: impl FnOnce() -> String) -> Verdict {
     match holds {
         true => Ok(()),
         false => Err(Violation {

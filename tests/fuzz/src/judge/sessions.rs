@@ -265,6 +265,7 @@ mod tests {
                 has_waited: false,
                 end: End::Answer("true".to_owned()),
                 ended_after: number + 1,
+                changed_settings: Vec::new(),
             };
             let lines: Vec<_> = calls.into_iter().enumerate().map(line).collect();
             may_look_like_another(&Step::Call(take), &lines)
