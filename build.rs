@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=sql");
     println!("cargo:rerun-if-changed=scripts/assemble.sh");
     println!("cargo:rerun-if-changed=scripts/internals.awk");
+    println!("cargo:rerun-if-changed=scripts/planner.awk");
     let script = Command::new("scripts/assemble.sh")
         .arg("sql/extension/installer.sql")
         .output()?;

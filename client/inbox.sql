@@ -1619,7 +1619,8 @@ END $$;
 -- takes longer than running it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
-LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan
+SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     hashes bytea[];
 BEGIN
@@ -1739,7 +1740,8 @@ END;
 -- Returns the retention of the ring, and the stream that asks for it, or NULL if claim_retention does. The indexes can
 -- answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statement.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     minimum interval := @extschema@._inbox_read_setting('claim_retention');
 BEGIN
@@ -1865,7 +1867,8 @@ END $$;
 -- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
 -- Expects the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
-LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan
+SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     claim  record;
     sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p
@@ -2068,7 +2071,8 @@ COMMENT ON VIEW @extschema@._inbox_plain_claim IS
 
 -- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
 BEGIN
@@ -2086,7 +2090,8 @@ END $$;
 -- Returns what inbox_claim_ring stores about the runs.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN (
         SELECT array_agg(n.number ORDER BY r.id, n.place)
@@ -2487,7 +2492,8 @@ END $$;
 -- table is full, it is enough that the claims of the other one are packed.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     now       timestamptz := clock_timestamp();
     -- Months and days vary in length. In seconds, this agrees with _inbox_has_expired(), which counts back from now.
@@ -2756,7 +2762,8 @@ END $$;
 -- snapshot, which keeps housekeeping from emptying what it needs. It blocks no claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems()
 RETURNS TABLE (problem text, consumer text, message_id text)
-LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
+LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off
+SET plan_cache_mode TO force_generic_plan AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
     runs bigint[] := @extschema@._inbox_ready_runs();
@@ -3190,7 +3197,8 @@ END $$;
 -- claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     unfinished record;
 BEGIN
@@ -4041,7 +4049,8 @@ END $$;
 -- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
 -- Locks the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     failures integer;
 BEGIN
@@ -4857,7 +4866,8 @@ END $$;
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
 -- search_path of its user, so this one sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     declared @extschema@.sequence_type;
 BEGIN
@@ -5002,7 +5012,8 @@ END $$;
 
 -- Releases what waited for a message that has left this instance. The library calls this, too. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
 BEGIN
@@ -6411,7 +6422,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance;
     head     bigint;
@@ -6483,7 +6495,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
     consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
     headers jsonb, payload_text text)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
@@ -6502,7 +6515,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
@@ -6685,7 +6699,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     RETURN @extschema@._inbox_fail_delivery(
@@ -6703,7 +6718,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
     delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
     PERFORM @extschema@._inbox_check_delay('delay', delay);
@@ -6989,7 +7005,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
     positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
     payload_texts text[] DEFAULT NULL)
 RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     results boolean[] := @extschema@._inbox_deliver_batch(
         'take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
@@ -7005,7 +7022,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
     positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
     payload_texts text[] DEFAULT NULL)
 RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN @extschema@._inbox_deliver_batch(
         'put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
@@ -7259,7 +7277,8 @@ RETURNS TABLE (
     id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb,
     payload_text text,
     attempts integer, alone boolean, message_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
@@ -7298,7 +7317,8 @@ COMMENT ON FUNCTION @extschema@.inbox_poll IS
 
 -- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = inbox_pause.consumer) AND NOT EXISTS (
@@ -7320,7 +7340,8 @@ COMMENT ON FUNCTION @extschema@.inbox_pause IS
 
 -- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
     now   timestamptz := clock_timestamp();
@@ -7345,7 +7366,8 @@ COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consum
 
 -- Only if it creates the instance does it lock the declarations and the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
     declared @extschema@.sequence_type;
@@ -7372,7 +7394,8 @@ COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
 -- Claims a message for a plain consumer. Returns false for a duplicate. Takes the gate and the claim, and locks the
 -- record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 BEGIN
     IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
     THEN
@@ -7419,7 +7442,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 #variable_conflict use_variable
 DECLARE
     declared @extschema@.sequence_type;
@@ -7446,7 +7470,8 @@ END $$;
 
 -- Takes the gate and the claims, and locks their records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     claimed text[];
     message text;
@@ -7481,7 +7506,8 @@ END $$;
 
 -- Locks the claim, then the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     known text;
 BEGIN
@@ -7569,7 +7595,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     message_type text, idempotence_id text, context_id text, payload bytea, message_key bytea, headers jsonb,
     "position" bigint, wait boolean, OUT decision text, OUT reason text, OUT sequence_instance_id bigint,
     OUT message_id bigint, OUT released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
         message_type, idempotence_id, position, message_key, headers);
@@ -7624,7 +7651,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
     message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
     message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
 RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     size      integer := @extschema@._inbox_check_batch(
         idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
@@ -7804,7 +7832,8 @@ RETURNS TABLE (
     message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,
     idempotence_id text, "position" bigint, attempts integer, payload bytea, message_key bytea, headers jsonb,
     buffered_at timestamptz, released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_column
 DECLARE
     home    @extschema@.sequence_instance;
@@ -7890,7 +7919,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
     declared @extschema@.sequence_type;
@@ -7933,7 +7963,8 @@ COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, b
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
     message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     opened  record := @extschema@._inbox_open_message(message_id);
     message @extschema@.sequenced_message := opened.message;
@@ -7959,7 +7990,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
     OUT result text, OUT sequence_instance_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
     name  text := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
@@ -8009,7 +8041,8 @@ END $$;
 
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     now        timestamptz := clock_timestamp();
     opened     record := @extschema@._inbox_open_message(message_id);
@@ -8053,7 +8086,8 @@ END $$;
 
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     opened record := @extschema@._inbox_open_message(message_id);
 BEGIN
@@ -8067,7 +8101,8 @@ COMMENT ON FUNCTION @extschema@.inbox_force IS
 
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     now      timestamptz := clock_timestamp();
     opened   record := @extschema@._inbox_open_message(message_id);
@@ -8108,7 +8143,8 @@ COMMENT ON FUNCTION @extschema@.inbox_skip IS
 
 -- Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -8128,7 +8164,8 @@ COMMENT ON FUNCTION @extschema@.inbox_skip_gap IS
 
 -- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -8150,7 +8187,8 @@ COMMENT ON FUNCTION @extschema@.inbox_force_all IS
 
 -- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -8616,7 +8654,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     ordering text DEFAULT 'conditions', on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL,
     expiry_grace interval DEFAULT '0')
 RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
     known    @extschema@.sequence_type;
@@ -8679,7 +8718,8 @@ COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
 
 -- Takes the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 BEGIN
     PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
@@ -8713,7 +8753,8 @@ LANGUAGE sql AS $$
 -- Other joins than nested loops would read all instances or all claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
 RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     failures   integer;
     holders    text[];
@@ -8774,7 +8815,8 @@ COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
 
 -- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     IF (time_limit >= '0') IS NOT TRUE THEN
         PERFORM @extschema@._inbox_raise_invalid(
@@ -8877,7 +8919,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
     OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
     FROM @extschema@._inbox_receive(
@@ -8918,7 +8961,8 @@ END $$;
 -- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error. It calls no
 -- function of the inbox, because a handler may have changed to a role without access.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     guard    refcursor := 'inbox_commit_guard';
     has_take boolean := current_setting('inbox.guard', true) <> '';
@@ -8949,7 +8993,8 @@ END $$;
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     old_timeout text;
     is_claimed  boolean;
@@ -8973,7 +9018,8 @@ LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 BEGIN
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
@@ -9081,7 +9127,8 @@ END $$;
 -- cannot see an ON CONFLICT clause, which therefore never applies. Its argument has the defaults, because the inserting
 -- role may have no right to call a function.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     replaced text;
 BEGIN
@@ -9139,7 +9186,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
     OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
     OUT gate_failures integer, OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz,
     OUT failures integer, OUT next_run_at timestamptz)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
 BEGIN
@@ -9381,7 +9429,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
 RETURNS TABLE (
     kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
     attempts integer, last_error text)
-LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     type text;
 BEGIN
@@ -9434,7 +9483,8 @@ END $$;
 
 -- Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     type text;
 BEGIN
@@ -9519,7 +9569,8 @@ END $$;
 -- Each statement has its own snapshot, because the function is volatile.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_check()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     suspects text[] := ARRAY(SELECT s::text FROM @extschema@._inbox_suspects() AS s);
 BEGIN
@@ -9533,32 +9584,218 @@ COMMENT ON FUNCTION @extschema@.inbox_check IS
 -- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
 -- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
 --
--- Each signature with a uuid in install/functions.sql becomes a wrapper of its text version, with the same arguments.
-DO $$
-DECLARE
-    overload record;
-BEGIN
-    FOR overload IN
-        SELECT f.signature, p.proname AS name, pg_get_function_result(p.oid) AS result,
-            regexp_replace(pg_get_function_arguments(p.oid),
-                '[[:<:]](' || a.uuids || ') text( DEFAULT NULL::text){0,1}', chr(92) || '1 uuid', 'g') AS arguments,
-            CASE WHEN p.proretset THEN 'STABLE ROWS ' || p.prorows END AS options,
-            format(CASE p.prorettype WHEN 'record'::regtype THEN 'BEGIN ATOMIC SELECT * FROM %s; END'
-                ELSE 'RETURN %s' END,
-                format('@extschema@.%I(%s)', p.proname, a.call)) AS body
-        FROM @extschema@._inbox_functions() f
-        JOIN pg_proc p ON p.oid = to_regprocedure('@extschema@.' || replace(f.signature, 'uuid', 'text'))
-        CROSS JOIN LATERAL (
-            SELECT string_agg(u.name, '|') FILTER (WHERE u.type ~ 'uuid') AS uuids,
-                string_agg(concat(quote_ident(u.name), CASE WHEN u.type ~ 'uuid' THEN '::text' END), ', ') AS call
-            FROM unnest(p.proargnames[:p.pronargs], string_to_array(f.signature, ',')) AS u (name, type)) AS a
-        WHERE f.audience = 'public' AND f.signature ~ 'uuid'
-    LOOP
-        EXECUTE format('CREATE OR REPLACE FUNCTION @extschema@.%I(%s) RETURNS %s LANGUAGE sql %s %s',
-            overload.name, overload.arguments, overload.result, overload.options, overload.body);
-        EXECUTE format('COMMENT ON FUNCTION @extschema@.%s IS %L', overload.signature, 'the same for a uuid');
-    END LOOP;
-END $$;
+-- Each one has the arguments and the result of its text version, which a test checks. A uuid has no default, so that a
+-- call without it is not ambiguous.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position");
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE sql STABLE ROWS 2 BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_lookup(id1, id2::text);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
+    max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id uuid) RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
 -- Comments on the functions that each edition defines in its own way.
 
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
@@ -9584,7 +9821,8 @@ COMMENT ON FUNCTION @extschema@.inbox_done IS
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.7.0'),
         1::double precision;
@@ -9597,7 +9835,8 @@ END $$;
 -- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY
         WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
@@ -9655,7 +9894,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY
         SELECT v.metric, jsonb_build_object('sequence', s.name), (
@@ -9671,7 +9911,8 @@ END $$;
 -- Estimates the number of claims. Citus cannot join the catalog with a distributed table, so the runs are read first.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     runs   integer[];
     packed double precision;
@@ -9700,7 +9941,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     status record;
 BEGIN
@@ -9725,7 +9967,8 @@ END $$;
 -- transaction in any database counts, because each new snapshot goes back to it. VACUUM itself holds nothing back.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 4 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 4 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY
         SELECT 'sequential_inbox_snapshot_age_transactions', jsonb_build_object('holder', h.holder),
@@ -9815,7 +10058,8 @@ COMMENT ON FUNCTION @extschema@.inbox_metrics() IS
 -- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
 -- Takes the exclusive lock of each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
     IF NOT pg_has_role(
@@ -9851,7 +10095,8 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     role      regrole;
     privilege text;
@@ -9947,7 +10192,8 @@ LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
 
 -- The GRANT statements that extend the rights of each role to what this script has created.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
-LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE sql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
     WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
     object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
     had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
@@ -10030,7 +10276,8 @@ $$;
 -- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default
 -- privileges say. So is a function that was restored without its privileges.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     statement text;
 BEGIN
@@ -10050,7 +10297,8 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_default_privileges() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     roles text;
 BEGIN
@@ -10072,36 +10320,18 @@ BEGIN
     END IF;
 END $$;
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.
---
--- A function with a SET clause is an entry point, and gets the planner defaults here, except those that it sets itself.
--- With them, each session plans each statement once, and never plans to read a whole table: a table that is small now
--- can be large in a minute.
 DO $$
 DECLARE
-    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message
-    -- needs do without "jit = off", because a setting takes time, too. They read few rows.
-    frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
-        _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
     -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
+    inserts name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
         _inbox_insert_new_claims, _inbox_insert_plain_claims}';
-    listed   record;
-    setting  text;
+    listed  record;
 BEGIN
-    FOR listed IN
-        SELECT o.*, p.proconfig
-        FROM @extschema@._inbox_objects() o JOIN pg_proc p ON (p.tableoid, p.oid) = (o.catalog, o.id)
-    LOOP
-        IF listed.proconfig IS NOT NULL THEN
-            FOREACH setting IN ARRAY '{plan_cache_mode=force_generic_plan, enable_seqscan=off, jit=off}'::text[] LOOP
-                CONTINUE WHEN setting = 'jit=off' AND listed.name = ANY (frequent)
-                    OR listed.proconfig::text ~ split_part(setting, '=', 1);
-                EXECUTE format('ALTER %s SET %s', listed.target, setting);
-            END LOOP;
-        ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o WHERE o.name = ANY (inserts) LOOP
             EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
-        END IF;
-    END LOOP;
+        END LOOP;
+    END IF;
     FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o
         WHERE o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim' LOOP
         EXECUTE format('COMMENT ON %s %s IS %L', listed.kind, listed.identity, 'internal');

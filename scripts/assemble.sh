@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints an install script. A line `@include FILE` stands for that file, and a .list for the files that it names.
-# `@internals` stands for the signatures of the internal functions.
+# `@internals` stands for the signatures of the internal functions, and planner.awk adds the planner settings.
 #
 #     scripts/assemble.sh sql/extension/installer.sql      the script of the extension
 #     scripts/assemble.sh sql/standalone/installer.sql     client/inbox.sql
@@ -24,4 +24,4 @@ assemble() {
 
 for file in "$@"; do
     assemble "$file"
-done | sed "s/@CARGO_VERSION@/$(project_version)/"
+done | awk -f scripts/planner.awk | sed "s/@CARGO_VERSION@/$(project_version)/"

@@ -22,19 +22,25 @@ head != "" {
     }
 }
 
-function define(text,    name, count, arguments, i, words, types, signature) {
+# Returns the type of a parameter as the catalog spells it. Each parameter has a name, and a type can have several words.
+function type_of(parameter) {
+    sub(/^ *((IN|INOUT|VARIADIC) +)?[^ ]+ +/, "", parameter)
+    sub(/ +(DEFAULT |=).*| +$/, "", parameter)
+    gsub(/ +/, " ", parameter)
+    sub(/^timestamptz/, "timestamp with time zone", parameter)
+    return parameter
+}
+
+function define(text,    name, count, parameters, i, types, signature) {
     sub(/.*FUNCTION @extschema@\./, "", text)
     sub(/\) +(RETURNS|LANGUAGE) .*/, "", text)
-    gsub(/@extschema@\.|INOUT |VARIADIC /, "", text)
-    gsub(/timestamptz/, "timestamp~with~time~zone", text)
+    gsub(/@extschema@\./, "", text)
     name = substr(text, 1, index(text, "("))
-    count = split(substr(text, length(name) + 1), arguments, ",")
+    count = split(substr(text, length(name) + 1), parameters, ",")
     for (i = 1; i <= count; i++) {
-        split(arguments[i], words, " ")
-        if (words[1] != "OUT") types = types (types == "" ? "" : ", ") words[2]
+        if (parameters[i] !~ /^ *OUT /) types = types (types == "" ? "" : ", ") type_of(parameters[i])
     }
     signature = name types ")"
-    gsub(/~/, " ", signature)
     if (index(listed, "'" signature "'")) return
     if (!(signature in accesses)) order[++total] = signature
     accesses[signature] = access == "" ? file_access : access

@@ -1,29 +1,215 @@
 -- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
 -- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
 --
--- Each signature with a uuid in install/functions.sql becomes a wrapper of its text version, with the same arguments.
-DO $$
-DECLARE
-    overload record;
-BEGIN
-    FOR overload IN
-        SELECT f.signature, p.proname AS name, pg_get_function_result(p.oid) AS result,
-            regexp_replace(pg_get_function_arguments(p.oid),
-                '[[:<:]](' || a.uuids || ') text( DEFAULT NULL::text){0,1}', chr(92) || '1 uuid', 'g') AS arguments,
-            CASE WHEN p.proretset THEN 'STABLE ROWS ' || p.prorows END AS options,
-            format(CASE p.prorettype WHEN 'record'::regtype THEN 'BEGIN ATOMIC SELECT * FROM %s; END'
-                ELSE 'RETURN %s' END,
-                format('@extschema@.%I(%s)', p.proname, a.call)) AS body
-        FROM @extschema@._inbox_functions() f
-        JOIN pg_proc p ON p.oid = to_regprocedure('@extschema@.' || replace(f.signature, 'uuid', 'text'))
-        CROSS JOIN LATERAL (
-            SELECT string_agg(u.name, '|') FILTER (WHERE u.type ~ 'uuid') AS uuids,
-                string_agg(concat(quote_ident(u.name), CASE WHEN u.type ~ 'uuid' THEN '::text' END), ', ') AS call
-            FROM unnest(p.proargnames[:p.pronargs], string_to_array(f.signature, ',')) AS u (name, type)) AS a
-        WHERE f.audience = 'public' AND f.signature ~ 'uuid'
-    LOOP
-        EXECUTE format('CREATE OR REPLACE FUNCTION @extschema@.%I(%s) RETURNS %s LANGUAGE sql %s %s',
-            overload.name, overload.arguments, overload.result, overload.options, overload.body);
-        EXECUTE format('COMMENT ON FUNCTION @extschema@.%s IS %L', overload.signature, 'the same for a uuid');
-    END LOOP;
-END $$;
+-- Each one has the arguments and the result of its text version, which a test checks. A uuid has no default, so that a
+-- call without it is not ambiguous.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position");
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE sql STABLE ROWS 2 BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_lookup(id1, id2::text);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
+    max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id uuid) RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';

@@ -1,5 +1,7 @@
 //! The lists in `sql/install` are complete, and upgrades leave nothing else behind.
 
+use std::{fs, path::Path, process::Command};
+
 use inbox_test_support::releases::{INBOX_SQL, RELEASED_INBOX_SQL};
 
 use super::support::{EXTENSION, MOVE, Project, assert_same, installed, lines, released_files};
@@ -33,24 +35,71 @@ fn every_object_is_listed_with_its_edition() {
 
 #[test]
 fn exactly_the_frequent_entry_points_may_use_jit() {
-    let list = include_str!("../../../sql/install/finish.sql")
-        .split(['{', '}'])
-        .nth(1)
-        .unwrap();
-    let listed = list.split(',').map(|name| name.trim().to_owned()).collect();
+    let listed = include_str!("../../../scripts/planner.awk")
+        .lines()
+        .filter_map(|line| {
+            Some(
+                line.trim()
+                    .strip_prefix("frequent[\"")?
+                    .split_once('"')?
+                    .0
+                    .to_owned(),
+            )
+        })
+        .collect();
     let query = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace AND 'jit=off' <> ALL (proconfig)";
     let found = &lines(&installed(EXTENSION), query) | &lines(&installed(INBOX_SQL), query);
     assert_same(&found, &listed, "functions without jit = off");
 }
 
-/// `finish.sql` adds planner settings to an entry point, but overrides none.
+/// A reader of the file sees them, and `planner.awk` has missed none.
 #[test]
-fn the_catalog_has_each_setting_of_the_source() {
-    let settings = "SELECT proname || ' ' || unnest(proconfig) FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace";
+fn each_entry_point_has_its_planner_settings_in_the_file() {
     let finish = include_str!("../../../sql/install/finish.sql");
     assert!(INBOX_SQL.contains(finish));
-    let source = lines(&installed(&INBOX_SQL.replace(finish, "")), settings);
-    assert_eq!(&source - &lines(&installed(INBOX_SQL), settings), [].into());
+    let database = installed(&INBOX_SQL.replace(finish, ""));
+    let without = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace
+        AND (proconfig::text !~ 'plan_cache_mode=' OR proconfig::text !~ 'enable_seqscan=')";
+    assert_eq!(lines(&database, without), [].into());
+    let own = "SELECT 'enable_seqscan=on' = ANY (proconfig) FROM pg_proc WHERE proname = '_inbox_ring_problems'";
+    assert!(database.value::<bool>(own));
+}
+
+#[test]
+fn a_uuid_overload_only_differs_in_its_uuids() {
+    let database = installed(INBOX_SQL);
+    let described = |condition| {
+        let query = format!(
+            "SELECT format('%s(%s) %s %s %s', proname,
+                 regexp_replace(pg_get_function_arguments(oid), ' (uuid|text)( DEFAULT NULL::text)?', ' text', 'g'),
+                 pg_get_function_result(oid), provolatile, prorows)
+             FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace AND proname !~ '^_' AND {condition}"
+        );
+        lines(&database, &query)
+    };
+    let uuids = described("'uuid'::regtype = ANY (proargtypes)");
+    assert!(!uuids.is_empty());
+    assert_eq!(
+        &uuids - &described("'uuid'::regtype <> ALL (proargtypes)"),
+        [].into()
+    );
+}
+
+#[test]
+fn the_list_of_internal_functions_has_types_of_several_words() {
+    let source = Path::new(env!("CARGO_TARGET_TMPDIR")).join("types_of_several_words.sql");
+    let function = "CREATE OR REPLACE FUNCTION @extschema@._inbox_f(
+        a double precision, OUT b text, INOUT c timestamptz[], d character varying DEFAULT 'x y',     -- a comment
+        VARIADIC e time with time zone[] = NULL)
+        LANGUAGE sql";
+    fs::write(&source, function).unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut awk = Command::new("awk");
+    awk.current_dir(root)
+        .args(["-f", "scripts/internals.awk", "sql/install/functions.sql"]);
+    let row = String::from_utf8(awk.arg(source).output().unwrap().stdout).unwrap();
+    let signature = "'_inbox_f(double precision, timestamp with time zone[], character varying, time with time zone[])'";
+    assert!(row.contains(signature), "{row}");
 }
 
 #[test]
