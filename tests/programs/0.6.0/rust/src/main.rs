@@ -9,6 +9,7 @@ use sequential_inbox::{
     Consumer, HandlerError, HandlerFuture, Message, Status,
     inbox::{self, Polled, Recorded, Retries},
 };
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_postgres::{NoTls, Transaction};
 
 fn handle<'t>(tx: &'t Transaction<'t>, it: &'t Message<'_>) -> HandlerFuture<'t> {
@@ -24,6 +25,7 @@ fn handle<'t>(tx: &'t Transaction<'t>, it: &'t Message<'_>) -> HandlerFuture<'t>
 
 #[tokio::main]
 async fn main() -> Result<(), HandlerError> {
+    let mut sigterm = signal(SignalKind::terminate())?;
     let database = std::env::var("DATABASE_URL")?;
     let (mut client, connection) = tokio_postgres::connect(&database, NoTls).await?;
     tokio::spawn(connection);
@@ -43,12 +45,10 @@ async fn main() -> Result<(), HandlerError> {
         Box::pin(async move { Err(it.postponed(no_delay)) })
     });
     assert_eq!(processing.await?.status, Status::Postponed);
-    println!("acknowledge {}", first.id);
     for (message, is_new) in [(&second, true), (&first, false)] {
         let tx = client.transaction().await?;
         assert_eq!(inbox::put("billing", message).run(&tx).await?, is_new);
         tx.commit().await?;
-        println!("acknowledge {}", message.id);
     }
 
     for attempts in [0_u32, 1] {
@@ -83,6 +83,7 @@ async fn main() -> Result<(), HandlerError> {
         .await?;
     assert!(recorded == Recorded::Ignored && recorded != Recorded::DeadLetter);
     tx.commit().await?;
-    billing.sweep_until_stopped(&mut client, handle).await?;
+    assert_eq!(billing.sweep(&mut client, handle).await?.processed, 1);
+    sigterm.recv().await;
     Ok(())
 }
