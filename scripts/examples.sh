@@ -13,7 +13,7 @@ load_setup
 PATH=$PATH:/usr/sbin
 need_command nats-server nats-server
 need_command pgbouncer pgbouncer
-install_python_libraries
+scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 build_java
 exec cargo test "${other_crates[@]}" --test conformance -- "$@"

@@ -30,10 +30,7 @@ scripts)
     . scripts/lib/examples.sh
     need_command shellcheck shellcheck
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
-    install_python_libraries
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3
-    "$venv/bin/ruff" check --quiet --no-cache examples scripts tests
-    "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
+    scripts/sdk/python.sh lint
     build_java
     scripts/sdk/node.sh lint
     oxlint examples console tests

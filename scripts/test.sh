@@ -76,6 +76,7 @@ other_checks() {
     INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
     suite "examples" scripts/examples.sh
+    suite "package for Python" scripts/sdk/python.sh test
     suite "package for Node" scripts/sdk/node.sh test
     suite "programs for older versions" scripts/check/programs.sh
     scripts/assemble.sh sql/standalone/installer.sql >"$logs/inbox.sql"

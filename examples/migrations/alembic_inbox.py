@@ -1,6 +1,6 @@
-"""An Alembic revision that installs or upgrades the inbox. Put inbox.sql next to it."""
+"""An Alembic revision that installs or upgrades the inbox. It runs the inbox.sql of the package sequential-inbox."""
 
-from pathlib import Path
+from importlib.resources import files
 
 from alembic import op
 
@@ -9,7 +9,7 @@ down_revision: str | None = None
 
 
 def upgrade() -> None:
-    script = Path(__file__).with_name("inbox.sql").read_text(encoding="utf-8")
+    script = files("sequential_inbox").joinpath("inbox.sql").read_text(encoding="utf-8")
     # Without no_parameters, the driver would take each % for a parameter.
     op.get_bind().exec_driver_sql(
         "SET LOCAL inbox_install.schema = 'inbox';" + script,

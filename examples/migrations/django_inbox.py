@@ -1,10 +1,10 @@
-"""A Django migration that installs or upgrades the inbox. Put inbox.sql next to it."""
+"""A Django migration that installs or upgrades the inbox. It runs the inbox.sql of the package sequential-inbox."""
 
-from pathlib import Path
+from importlib.resources import files
 
 from django.db import migrations
 
-SCRIPT: str = Path(__file__).with_name("inbox.sql").read_text(encoding="utf-8")
+SCRIPT: str = files("sequential_inbox").joinpath("inbox.sql").read_text(encoding="utf-8")
 
 
 class Migration(migrations.Migration):

@@ -17,8 +17,7 @@ from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, ConsumerConfig
 from psycopg import Connection
 from psycopg_pool import ConnectionPool
-
-from psycopg_consumer import Consumer, Message, stop_on_signal
+from sequential_inbox import Consumer, Message, stop_on_signal
 
 log = logging.getLogger(__name__)
 

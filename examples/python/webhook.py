@@ -18,8 +18,7 @@ from wsgiref.types import StartResponse, WSGIEnvironment
 
 from psycopg import Connection
 from psycopg_pool import ConnectionPool
-
-from psycopg_consumer import Consumer, Message
+from sequential_inbox import Consumer, Message
 
 MAX_BODY = 1 << 20
 

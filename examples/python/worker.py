@@ -2,8 +2,7 @@ import os
 
 from psycopg import Connection
 from psycopg_pool import ConnectionPool
-
-from psycopg_consumer import Consumer, Message
+from sequential_inbox import Consumer, Message
 
 
 def book(db: Connection, message: Message) -> None:

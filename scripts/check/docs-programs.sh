@@ -8,7 +8,7 @@
 . scripts/lib/on-server.sh
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
-install_python_libraries
+scripts/sdk/python.sh build
 
 # code LANGUAGE: prints the README's blocks of this language.
 code() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" README.md | grep -v '^```'; }
@@ -32,7 +32,6 @@ code text | grep '^psql ' | bash -e >/dev/null
 code sql | on_database "$DATABASE_URL" --output=/dev/null
 on_database "$DATABASE_URL" --command="ALTER TABLE ledger ADD attempt serial CHECK (attempt > 1)"
 
-cp examples/python/psycopg_consumer.py "$folder"
 code python >"$folder/worker.py"
 "$venv/bin/python" "$folder/worker.py" &
 consumer=$!

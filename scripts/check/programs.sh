@@ -9,7 +9,7 @@
 . scripts/lib/examples.sh
 
 cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0
-install_python_libraries
+scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 inbox_sql=$PWD/client/inbox.sql
 log=$EXAMPLES_BUILD/program.log
@@ -103,4 +103,5 @@ done
 cd ../0.6.0
 for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
     check_0_6 "node, ${install##*[ /]}" "$install" node "$EXAMPLES_BUILD/typescript/0.6.0/worker.js"
+    check_0_6 "python, ${install##*[ /]}" "$install" "$venv/bin/python" -B python/worker.py
 done

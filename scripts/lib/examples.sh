@@ -1,21 +1,12 @@
 # Sourced, after common.sh, by scripts that run or check the examples. Their libraries come from PyPI, npm and Debian.
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # common.sh sets these
+# shellcheck disable=SC2034,SC2154 # the other scripts use our variables, and common.sh sets the rest
 
 . scripts/lib/packages.sh
 
 export EXAMPLES_BUILD=$target/examples
 drivers=tests/conformance/drivers
 venv=$EXAMPLES_BUILD/python
-
-install_python_libraries() {
-    local wanted=examples/python/requirements.txt
-    cmp -s "$wanted" "$venv/requirements.txt" && return
-    rm -rf "$venv"
-    make_venv "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement "$wanted"
-    cp "$wanted" "$venv/"
-}
 
 # oxlint FOLDER…: lints TypeScript and JavaScript.
 oxlint() {

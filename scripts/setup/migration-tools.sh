@@ -6,7 +6,7 @@
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
-install_python_libraries
+scripts/sdk/python.sh build
 need_npm
 mkdir -p "$target/migration-tools"
 cd "$target/migration-tools" || exit

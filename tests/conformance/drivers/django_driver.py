@@ -1,32 +1,32 @@
-"""Drives django_consumer.py."""
+"""Drives sequential_inbox.django.Consumer."""
 
 import os
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from collections.abc import Callable
+from typing import Any
 
 from django.conf import settings
-from django.db import DatabaseError, connection, transaction
+from django.db import connection, transaction
+from sequential_inbox.django import Consumer
 
-from commands import EFFECT, MISUSE, act, serve
-from django_consumer import Message, drain, process, query
+from python_driver import BlockingDriver
 
 
-def handle(message: Message) -> None:
-    fault = query(EFFECT, *message)[0][0]
-    if fault == "swallow":
-        with suppress(DatabaseError):
-            query("SELECT 1 / 0")
-    if fault in ("commit", "rollback"):
-        connection.cursor().execute(fault)
-    if fault == "abort":
+class DjangoDriver(BlockingDriver):
+    def handler(self, name: str) -> Callable[..., Any]:
+        handle = super().handler(name)
+        return lambda it: handle(connection, it)
+
+    def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
+        return Consumer(name, handle, **options)
+
+    async def query(self, db: Any, sql: str, values: dict[str, Any]) -> Any:
+        with db.cursor() as cursor:
+            cursor.execute(sql, values)
+            return cursor.description and cursor.fetchone()[0]
+
+    async def roll_back_in_silence(self, db: Any) -> None:
         transaction.set_rollback(True)
-    act(fault, message.payload)
 
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}})
-threads = ThreadPoolExecutor(2)
-serve(
-    deliver=lambda it: process(Message(*it[:6]), handle),
-    drain=lambda it: list(threads.map(drain, [it.consumer] * 2, [handle] * 2)),  # two at once must honour `alone`
-    autocommit=lambda it: query(MISUSE, *it[:2]),
-)
+DjangoDriver().run()

@@ -2,36 +2,40 @@
 
 import asyncio
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from threading import Event, Thread
+from typing import Any
 
 import nats
 from nats.js.errors import NotFoundError
-from psycopg_pool import ConnectionPool
 
-from commands import serve
+from commands import Command, serve
 from nats_consumer import consume
-from psycopg_consumer import Consumer
-from psycopg_driver import autocommit, drain, handle
+from psycopg_driver import PsycopgDriver
+from python_driver import run_now
+
+
+class NatsDriver(PsycopgDriver):
+    def handler(self, name: str) -> Callable[..., Any]:
+        """The headers only carry the other fields here. ../suite/services.rs checks that the example keeps them."""
+        handle = super().handler(name)
+        return lambda db, it: handle(db, replace(it, headers=None))
+
 
 # The loop also runs between two commands, as in the example.
 loop = asyncio.new_event_loop()
 Thread(target=loop.run_forever, daemon=True).start()
 js = asyncio.run_coroutine_threadsafe(nats.connect(os.environ["NATS_URL"]), loop).result().jetstream(timeout=120)
-pool = ConnectionPool(min_size=2, open=True)
+driver = NatsDriver()
 tasks: dict[str, asyncio.Task[None]] = {}
-
-
-def consumer(name: str) -> Consumer:
-    """The headers only carry the other fields here. ../suite/services.rs checks that the example keeps them."""
-    return Consumer(pool, name, lambda db, it: handle(name, db, replace(it, headers=None)))
 
 
 async def catch_up(name: str) -> None:
     """Runs the example until it has acknowledged the whole stream that is named like the consumer."""
     if name not in tasks:
-        tasks[name] = asyncio.create_task(consume(js, name, consumer(name), Event(), ack_wait=2))
+        tasks[name] = asyncio.create_task(consume(js, name, driver.consumer(name), Event(), ack_wait=2))
     last = (await js.stream_info(name)).state.last_seq
     while not tasks[name].done():
         with suppress(NotFoundError):
@@ -42,8 +46,11 @@ async def catch_up(name: str) -> None:
     await tasks[name]
 
 
-serve(
-    deliver=lambda it: asyncio.run_coroutine_threadsafe(catch_up(it.consumer), loop).result(),
-    drain=lambda it: drain(consumer(it.consumer)),
-    autocommit=autocommit,
-)
+def obey(command: Command) -> None:
+    if command.name == "deliver":
+        asyncio.run_coroutine_threadsafe(catch_up(command.consumer), loop).result()
+    else:
+        run_now(driver.obey(command))
+
+
+serve(obey)

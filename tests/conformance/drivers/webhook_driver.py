@@ -1,13 +1,8 @@
 """Drives the put() that webhook.py calls, on connections in autocommit mode. ../suite/services.rs sends HTTP requests."""
 
-from psycopg_pool import ConnectionPool
-
 from commands import serve
-from psycopg_driver import autocommit, consumer, drain, message
+from psycopg_driver import PsycopgDriver
+from python_driver import run_now
 
-with ConnectionPool(min_size=2, kwargs={"autocommit": True}) as pool:
-    serve(
-        deliver=lambda it: consumer(pool, it).put(message(it)),
-        drain=lambda it: drain(consumer(pool, it)),
-        autocommit=autocommit,
-    )
+driver = PsycopgDriver(autocommit=True)
+serve(lambda it: run_now(driver.obey(it._replace(name="put") if it.name == "deliver" else it)))

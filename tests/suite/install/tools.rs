@@ -44,7 +44,6 @@ fn django_installs_the_inbox() {
     ));
     project.write("shop/__init__.py", "");
     project.write("shop/migrations/__init__.py", "");
-    project.write("shop/migrations/inbox.sql", INBOX_SQL);
     project.write(
         "shop/migrations/0001_inbox.py",
         include_str!("../../../examples/migrations/django_inbox.py"),
@@ -66,7 +65,6 @@ fn alembic_installs_the_inbox_and_does_not_want_to_drop_it() {
          sed -i 's|^sqlalchemy.url.*|sqlalchemy.url = postgresql+psycopg://app@|' alembic.ini
          sed -i 's|^target_metadata = None|import sqlalchemy as sa; target_metadata = sa.Table(\"later\", sa.MetaData()).metadata|' shop/env.py",
     );
-    project.write("shop/versions/inbox.sql", INBOX_SQL);
     project.write(
         "shop/versions/inbox.py",
         include_str!("../../../examples/migrations/alembic_inbox.py"),

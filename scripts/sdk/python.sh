@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Builds and checks the Python package in sdk/python.
+#
+#     scripts/sdk/python.sh build            installs it, with the libraries of the examples, into target/examples/python
+#     scripts/sdk/python.sh lint             runs the linter and the type checker on all Python code
+#     scripts/sdk/python.sh package FOLDER   writes its source distribution, and the wheel that is built from that
+#     scripts/sdk/python.sh test             installs it outside the checkout, and uses it with both editions
+
+caller=$PWD
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+# shellcheck source=scripts/lib/examples.sh
+. scripts/lib/examples.sh
+
+requirements=examples/python/requirements.txt
+sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
+export PYTHONDONTWRITEBYTECODE=1
+
+# pip_install VENV ARGUMENT…
+pip_install() { "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}"; }
+
+# build [TOOL…]: also installs these tools.
+build() {
+    local sums
+    mkdir -p "$EXAMPLES_BUILD"
+    {
+        flock 9
+        if ! cmp -s "$requirements" "$venv/requirements.txt"; then
+            rm -rf "$venv"
+            make_venv "$venv"
+            pip_install "$venv" --requirement "$requirements"
+            cp "$requirements" "$venv/"
+        fi
+        sums=$(find "${sources[@]}" -type f -exec sha256sum {} + | sort)
+        if [ "$sums" != "$(cat "$venv/sums" 2>/dev/null)" ]; then
+            pip_install "$venv" --no-build-isolation --no-deps --force-reinstall ./sdk/python
+            say "$sums" >"$venv/sums"
+        fi
+        [ $# = 0 ] || pip_install "$venv" --no-compile "$@"
+    } 9>"$venv.lock"
+}
+
+lint() {
+    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3
+    "$venv/bin/ruff" check --quiet --no-cache examples scripts sdk tests
+    "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
+        examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
+}
+
+package() {
+    build build==1.6.1
+    "$venv/bin/python" -m build --no-isolation --outdir "$1" sdk/python --quiet
+}
+
+# same_as_wheel NAME SOURCE: pip must install the same files from this source.
+same_as_wheel() {
+    pip_install "$folder/venv" --no-compile --no-deps --target "$folder/$1" "$2"
+    diff --recursive "$folder/$1/sequential_inbox" "$folder"/venv/lib/*/site-packages/sequential_inbox
+    say "ok python installs from a $1"
+}
+
+test_package() {
+    folder=$(mktemp -d)
+    trap 'rm -rf "$folder"' EXIT
+    package "$folder"
+    make_venv "$folder/venv"
+    # Constraints cannot have extras.
+    pip_install "$folder/venv" --no-compile --constraint <(sed 's/\[.*\]//' "$requirements") asyncpg \
+        "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[django,sqlalchemy]"
+    for file in client/inbox.sql LICENSE-APACHE LICENSE-MIT sdk/python/sequential_inbox/py.typed; do
+        cmp "$file" "$folder"/venv/lib/*/site-packages/sequential_inbox/"${file##*/}"
+    done
+    same_as_wheel path ./sdk/python
+
+    need_command git git
+    git init --quiet "$folder/repository"
+    cp --recursive --parents "${sources[@]}" "$folder/repository"
+    git -C "$folder/repository" add .
+    git -C "$folder/repository" -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --message=test
+    same_as_wheel git-url "git+file://$folder/repository#subdirectory=sdk/python"
+
+    cp --recursive sdk/python/tests "$folder"
+    sed 's/^from psycopg_consumer import/from sequential_inbox import/' tests/programs/0.6.0/python/worker.py \
+        >"$folder/tests/worker_of_0_6_0.py"
+    cd "$folder/tests"
+    unset PYTHONDONTWRITEBYTECODE
+    for edition in extension inbox.sql; do
+        timeout 900 ../venv/bin/python run.py "$edition"
+    done
+}
+
+case ${1:-} in
+build) build ;;
+lint) lint ;;
+package) package "$(cd "$caller" && realpath -m -- "${2:?expected a folder}")" ;;
+test)
+    # shellcheck source=scripts/lib/on-server.sh
+    . scripts/lib/on-server.sh
+    test_package
+    ;;
+*) fail "expected build, lint, package or test, not '${1:-}'" ;;
+esac

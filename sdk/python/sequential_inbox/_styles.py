@@ -1,0 +1,134 @@
+"""All that differs between threads and asyncio.
+
+The rules are coroutines for both. With threads, everything that they await blocks instead of suspending, so they need
+no event loop: finish() runs one to its end like an ordinary function.
+"""
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import Context, copy_context
+from queue import SimpleQueue
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+Job = Future[Any] | asyncio.Future[Any]
+Start = Callable[[Coroutine[Any, Any, object]], Job]
+
+
+class Event(Protocol):
+    """A threading.Event or an asyncio.Event."""
+
+    def is_set(self) -> bool: ...
+    def set(self) -> None: ...
+    def clear(self) -> None: ...
+
+
+class Style(Protocol):
+    def workers(self, count: int) -> AbstractContextManager[Start]:
+        """Returns a function that starts jobs, of which `count` can run at once. Leaving the block waits for none."""
+
+    def event(self) -> Event: ...
+
+    async def wait(self, event: Any, seconds: float) -> None:
+        """Waits for a result of event(), but no longer than this."""
+
+    async def call(self, handle: Callable[..., object], *arguments: object) -> object:
+        """Calls a handler, and returns its result."""
+
+    def is_cancellation(self, error: BaseException) -> bool:
+        """Returns whether our own task is being cancelled. A handler also raises CancelledError if it awaits one that was."""
+
+
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    coroutine.close()
+    raise RuntimeError("a blocking consumer cannot wait for an event loop")
+
+
+class Threads:
+    """Has its own threads, because ThreadPoolExecutor refuses jobs once the main thread has ended, and makes the process
+    wait for an abandoned handler. They are reused, since Django has a connection for each."""
+
+    @contextmanager
+    def workers(self, count: int) -> Iterator[Start]:
+        jobs: SimpleQueue[tuple[Future[Any], Context, Coroutine[Any, Any, object]] | None] = SimpleQueue()
+
+        def start(coroutine: Coroutine[Any, Any, object]) -> Job:
+            job: Future[Any] = Future()
+            job.set_running_or_notify_cancel()  # a thread cannot be cancelled
+            jobs.put((job, copy_context(), coroutine))
+            return job
+
+        def serve() -> None:
+            for job, context, coroutine in iter(jobs.get, None):
+                try:
+                    job.set_result(context.run(finish, coroutine))
+                except BaseException as error:
+                    job.set_exception(error)
+
+        try:
+            for _ in range(count):
+                threading.Thread(target=serve, name="sequential_inbox", daemon=True).start()
+            yield start
+        finally:
+            for _ in range(count):
+                jobs.put(None)
+
+    def event(self) -> Event:
+        return threading.Event()
+
+    async def wait(self, event: threading.Event, seconds: float) -> None:
+        event.wait(min(seconds, threading.TIMEOUT_MAX))
+
+    async def call(self, handle: Callable[..., object], *arguments: object) -> object:
+        return handle(*arguments)
+
+    def is_cancellation(self, error: BaseException) -> bool:
+        return False
+
+
+class Tasks:
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[object]] = set()  # the event loop has only weak references
+
+    @contextmanager
+    def workers(self, count: int) -> Iterator[Start]:
+        def start(coroutine: Coroutine[Any, Any, object]) -> Job:
+            self._tasks.add(task := asyncio.create_task(coroutine))
+            task.add_done_callback(self._tasks.discard)
+            return task
+
+        yield start
+
+    def event(self) -> Event:
+        return asyncio.Event()
+
+    async def wait(self, event: asyncio.Event, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await event.wait()
+
+    async def call(self, handle: Callable[..., object], *arguments: object) -> object:
+        result = handle(*arguments)
+        if not inspect.isawaitable(result):  # it cannot have awaited its statements
+            raise TypeError(f"the handler of an AsyncConsumer must be async, but it returned {type(result).__name__}")
+        return await result
+
+    def is_cancellation(self, error: BaseException) -> bool:
+        task = asyncio.current_task()
+        return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
+
+
+async def join(style: Style, job: Job, seconds: float) -> None:
+    """Waits for the job, but no longer than this."""
+    ended = style.event()
+    job.add_done_callback(lambda _: ended.set())
+    await style.wait(ended, seconds)

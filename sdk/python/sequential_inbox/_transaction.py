@@ -1,0 +1,21 @@
+"""What the rules need from a driver or an ORM."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
+
+REVOKED = "the handler has ended, so its connection can no longer be used"
+
+
+class Transaction(Protocol):
+    async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
+        """Runs a statement with placeholders of the form %(name)s, and returns its rows."""
+
+    def lend(self) -> AbstractAsyncContextManager[tuple[object, ...]]:
+        """Returns the handler's arguments before the message. With a timeout, the block runs in another thread or task.
+
+        The end of the block writes what an ORM has held back (W2), and revokes the arguments (W4).
+        """
+
+    async def abort(self) -> None:
+        """Cancels the running statement and closes the connection, even while the handler is using it."""

@@ -1,0 +1,109 @@
+"""Turns a message into values that PostgreSQL accepts, and refuses wrong types before a driver can convert them."""
+
+import json
+import re
+from dataclasses import replace
+from uuid import UUID
+
+from ._message import Message
+
+NOT_TEXT = re.compile("[\0\ud800-\udfff]")  # PostgreSQL rejects these in text and jsonb
+MAX_BIGINT = 2**63 - 1
+
+
+def as_stored(message: Message) -> Message:
+    """Returns the message with the id, context and type that the inbox stores."""
+    if not isinstance(message, Message):
+        raise TypeError(f"expected a sequential_inbox.Message, not {type(message).__module__}.{type(message).__name__}")
+    stored = _identifier("id", message.id), _identifier("context", message.context), _text("type", message.type)
+    if stored == (message.id, message.context, message.type):
+        return message
+    return replace(message, id=stored[0], context=stored[1], type=stored[2])
+
+
+def envelope(stored: Message) -> dict[str, object]:
+    """Returns the arguments that identify a result of as_stored()."""
+    return {"id": stored.id, "context": stored.context, "type": stored.type, "position": _position(stored.position)}
+
+
+def content(message: Message) -> dict[str, object]:
+    """Returns the arguments that the inbox needs to store the message."""
+    return _payload(message) | {"message_key": _bytes("message_key", message.message_key), "headers": _json(message.headers)}
+
+
+def readable(text: str) -> str:
+    """Replaces what PostgreSQL rejects. Different texts can become equal, so this is not for ids."""
+    return NOT_TEXT.sub("\ufffd", text)
+
+
+def wrong_type(name: str, expected: str, value: object) -> TypeError:
+    return TypeError(f"{name} must be {expected}, not {type(value).__name__}")
+
+
+def _identifier(name: str, value: object) -> str | None:
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, int) and not isinstance(value, bool):
+        return str(int(value))
+    return _text(name, value)
+
+
+def _text(name: str, value: object) -> str | None:
+    """Writes invalid text in hexadecimal, so that different ids stay different (W13)."""
+    if value is None:
+        return None
+    if not isinstance(value, str):
+        raise wrong_type(name, "a string", value)
+    return r"\x" + _utf8(value).hex() if NOT_TEXT.search(value) else value
+
+
+def _position(value: object) -> int | None:
+    if value is None:
+        return None
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise wrong_type("position", "an integer", value)
+    # Both limits are invalid positions, which the inbox dead-letters. Beyond them, no call would even reach it.
+    return min(max(int(value), -MAX_BIGINT), MAX_BIGINT)
+
+
+def _payload(message: Message) -> dict[str, object]:
+    payload: object = message.payload
+    text: object = message.payload_text
+    if text is None and isinstance(payload, str):
+        payload, text = None, payload
+    data = _bytes("payload", payload)
+    if text is None:
+        return {"payload": data}
+    if not isinstance(text, str):
+        raise wrong_type("payload_text", "a string", text)
+    if data is not None and data != _utf8(text):  # a polled message has both
+        raise ValueError("payload and payload_text differ: pass only one of them")
+    return {"payload": _utf8(text)} if data is not None or NOT_TEXT.search(text) else {"payload_text": text}
+
+
+def _bytes(name: str, value: object) -> bytes | None:
+    if value is None:
+        return None
+    if not isinstance(value, bytes | bytearray | memoryview):
+        raise wrong_type(name, "bytes", value)
+    return bytes(value)
+
+
+def _json(headers: object) -> str | None:
+    if headers is None:
+        return None
+    if not isinstance(headers, dict | list):
+        raise wrong_type("headers", "a dict", headers)
+    return json.dumps(_readable_json(headers), allow_nan=False)
+
+
+def _readable_json(value: object) -> object:
+    if isinstance(value, dict):
+        return {_readable_json(name): _readable_json(it) for name, it in value.items()}
+    if isinstance(value, list | tuple):
+        return [_readable_json(it) for it in value]
+    return readable(value) if isinstance(value, str) else value
+
+
+def _utf8(text: str) -> bytes:
+    return text.encode(errors="surrogatepass")

@@ -1,0 +1,166 @@
+"""Consumer, and with it the rules that all consumers share."""
+
+import os
+import subprocess
+import sys
+import threading
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
+
+from psycopg import Connection, InterfaceError
+from psycopg.rows import dict_row
+from psycopg_pool import ConnectionPool
+from sequential_inbox import Consumer, Message, Permanent, Postpone
+
+from support import BOOK, PATIENCE, TIMEOUT, book, check_basics, drain, fail_once, last_error, ledger, raises, until, value
+
+pool: ConnectionPool[Any] = ConnectionPool(min_size=1, kwargs={"row_factory": dict_row}, open=True)
+
+
+def raising(error: BaseException) -> Consumer:
+    def handle(*_: object) -> None:
+        raise error
+
+    return Consumer(pool, "plain", handle)
+
+
+def test_duplicate_failure_and_early_message() -> None:
+    def handle(db: Connection, message: Message) -> None:
+        book(db, message)
+        fail_once(message)
+
+    consumer = Consumer(pool, "steps", handle)
+    check_basics(consumer.process, lambda: drain(consumer))
+
+
+def test_the_program_of_0_6_0_runs_with_a_new_import() -> None:
+    value("SELECT inbox.inbox_put('billing', 'stored', 'another order', NULL)")  # shows that work() has begun
+    with subprocess.Popen([sys.executable, "worker_of_0_6_0.py"], env=os.environ | {"DATABASE_URL": ""}) as worker:
+        try:
+            until(lambda: worker.poll() is not None or ledger() == ["evt-1", "evt-2", "stored"])
+        finally:
+            worker.terminate()
+    assert (worker.returncode, len(ledger())) == (0, 3)
+
+
+def test_work_goes_on_in_a_thread_after_the_main_one_has_ended() -> None:
+    program = """if True:
+        import threading, psycopg_pool, sequential_inbox as inbox
+        from support import book
+        stop = threading.Event()
+        consumer = inbox.Consumer(psycopg_pool.ConnectionPool(open=True), "plain", lambda *it: (stop.set(), book(*it)))
+        def work():
+            threading.main_thread().join()
+            consumer.put(inbox.Message("m"))
+            consumer.work(1, stop)
+        threading.Thread(target=work).start()"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
+    assert ledger() == ["m"]
+
+
+def test_nothing_that_the_handler_keeps_reaches_the_connection() -> None:
+    kept: list[Any] = []
+
+    def handle(db: Connection, message: Message) -> None:
+        assert type(db) is Connection
+        with db.transaction() as savepoint:
+            kept.extend([db, db.cursor(), db.execute, db.connection, db.cursor().connection, savepoint.connection])
+
+    assert Consumer(pool, "plain", handle).process(Message("m")) == "processed"
+    db, cursor, execute, *connections = kept
+    for use in [cursor.execute, execute, *(lambda *values, it=it: it.execute(*values) for it in connections)]:
+        with raises(InterfaceError, "the handler has ended"):
+            use(BOOK, ["late"])
+    with raises(InterfaceError):
+        db.close()
+    assert Consumer(pool, "plain", book).process(Message("next")) == "processed"
+    assert ledger() == ["next"]
+
+
+def test_a_handler_that_hangs_in_copy_gives_the_only_connection_back() -> None:
+    release = threading.Event()
+
+    def handle(db: Connection, message: Message) -> None:
+        with db.cursor().copy("COPY ledger (message_id) FROM STDIN"):
+            release.wait()
+
+    consumer = Consumer(pool, "plain", handle, timeout=TIMEOUT, backoff=timedelta(0))
+    try:
+        assert consumer.process(Message("m")) == "retry" and "timeout" in last_error()
+        assert consumer.process(*consumer.poll(1)) == "retry" and "still running" in last_error()
+    finally:
+        release.set()
+
+
+def test_an_async_handler_is_never_a_success() -> None:
+    async def handle(*_: object) -> None:
+        raise AssertionError
+
+    with raises(TypeError, "AsyncConsumer"):
+        Consumer(pool, "plain", handle)
+    unstarted = handle()
+    assert Consumer(pool, "plain", lambda *_: unstarted).process(Message("m")) == "retry"
+    unstarted.close()
+
+
+def test_wrong_values_are_refused_before_any_sql() -> None:
+    consumer = Consumer(ConnectionPool(open=False), "plain", book)
+    wrong: dict[str, list[Any]] = {
+        "id": [True, 1.0, b"m"], "context": [False, 1.5, b"c"], "type": [1], "position": ["1", 1.0, True],
+        "payload": [{}, 1], "payload_text": [{}, b"x"], "message_key": ["k"], "headers": ["{}"],
+    }
+    for call in consumer.process, consumer.put:
+        for name, values in wrong.items():
+            for it in values:
+                with raises(TypeError, f"{name} must be"):
+                    call(replace(Message("m"), **{name: it}))
+        with raises(ValueError, "differ"):
+            call(Message("m", payload=b"new", payload_text="old"))
+
+
+def test_a_wrong_policy_is_refused_when_it_is_given() -> None:
+    consumer = Consumer(pool, "plain", book)
+    wrong: list[tuple[str, Any]] = [
+        ("max_attempts", 0), ("max_attempts", 1.5), ("backoff", 10), ("backoff", -TIMEOUT), ("lease", timedelta(0)),
+        ("lease", timedelta.max), ("timeout", timedelta(0)), ("schema", ""), ("name", None),
+    ]
+    for name, it in wrong:
+        with raises(Exception, f"{name} must be"):
+            replace(consumer, **{name: it})
+    with raises(ValueError, "concurrency"):
+        consumer.work(0)
+
+
+def test_unusual_values_reach_the_inbox() -> None:
+    consumer, uuid = Consumer(pool, "steps", book), UUID(int=7)
+    fields: Any = {"id": uuid, "context": 7, "payload": r"\x41", "position": 1}
+    consumer.put(Message(**fields))
+    assert [(it.id, it.context, it.payload_text) for it in consumer.poll(1)] == [(str(uuid), "7", r"\x41")]
+    assert consumer.process(Message("m", "a", position=2**64)) == "dead_letter"
+
+
+def test_the_outermost_decision_wins_in_groups_and_cycles() -> None:
+    def chain(*errors: Exception) -> Exception:
+        for outer, inner in zip(errors, errors[1:] + errors[:1]):
+            outer.__cause__ = inner
+        return errors[0]
+
+    cases = [
+        (chain(KeyError(), Postpone(1), Permanent()), "postponed"),
+        (chain(KeyError(), Permanent(), Postpone(1)), "dead_letter"),
+        (chain(KeyError(), OSError()), "retry"),
+        (ExceptionGroup("", [KeyError(), ExceptionGroup("", [chain(OSError(), Permanent())])]), "dead_letter"),
+    ]
+    for number, (error, outcome) in enumerate(cases):
+        assert raising(error).process(Message(str(number))) == outcome
+
+
+def test_exits_are_passed_on_but_only_that_of_a_handler_counts() -> None:
+    with raises(KeyboardInterrupt):
+        raising(KeyboardInterrupt()).process(Message("m"))
+    assert value("SELECT count(*) FROM inbox.inbox_messages") == 0
+    with raises(SystemExit):
+        raising(SystemExit()).process(Message("m"))
+    assert "SystemExit" in last_error()

@@ -1,0 +1,152 @@
+"""sequential_inbox.sqlalchemy, with the ORM."""
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from sequential_inbox import Message
+from sequential_inbox import sqlalchemy as inbox
+from sqlalchemy import create_engine, event, text
+from sqlalchemy.exc import IntegrityError, SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+from support import PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, raises, skip_backoff, until, value
+
+engine = create_engine("postgresql+psycopg://", pool_size=1, max_overflow=0)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Entry(Base):
+    __tablename__ = "ledger"
+    entry: Mapped[int] = mapped_column(primary_key=True)
+    message_id: Mapped[str]
+
+
+@contextmanager
+def started(driver: str) -> Iterator[tuple[asyncio.Runner, AsyncEngine]]:
+    with asyncio.Runner() as runner:
+        engine = create_async_engine(f"postgresql+{driver}://", pool_size=1, max_overflow=0)
+        try:
+            yield runner, engine
+        finally:
+            runner.run(engine.dispose())
+
+
+def book(session: Session | AsyncSession, message: Message) -> None:
+    session.add(Entry(message_id=message.id))  # only the consumer flushes it
+    fail_once(message)
+
+
+def test_duplicate_failure_and_early_message() -> None:
+    consumer = inbox.Consumer(engine, "steps", book)
+    check_basics(consumer.process, lambda: drain(consumer))
+
+
+def check_async_basics(driver: str) -> None:
+    async def handle(session: AsyncSession, message: Message) -> None:
+        book(session, message)
+        if message.id == "two":
+            stop.set()
+
+    stop = asyncio.Event()
+    with started(driver) as (runner, engine):
+        consumer = inbox.AsyncConsumer(engine, "steps", handle)
+        check_basics(lambda it: runner.run(consumer.process(it)), lambda: runner.run(consumer.work(1, stop)))
+
+
+def test_the_same_with_asyncpg() -> None:
+    check_async_basics("asyncpg")
+
+
+def test_the_same_with_async_psycopg() -> None:
+    check_async_basics("psycopg")
+
+
+def test_hooks_run_once_and_on_their_side_of_the_commit() -> None:
+    seen_after_commit = []
+
+    def handle(session: Session, message: Message) -> None:
+        session.add(Entry(entry=-1, message_id="first"))
+        session.flush()
+        with suppress(IntegrityError), session.begin_nested():
+            session.execute(text("INSERT INTO ledger VALUES (-1)"))
+        event.listen(session, "before_commit", lambda _: session.add(Entry(message_id="hook")))
+        event.listen(session, "after_commit", lambda _: seen_after_commit.append(ledger()))
+
+    assert inbox.Consumer(engine, "plain", handle).process(Message("m")) == "processed"
+    assert seen_after_commit == [["first", "hook"]]
+
+
+def test_a_flush_that_fails_is_recorded() -> None:
+    consumer = inbox.Consumer(engine, "plain", lambda session, _: session.add(Entry(entry=2**40)))
+    assert consumer.process(Message("m")) == "retry" and "out of range" in last_error()
+
+
+def test_an_abandoned_handler_cannot_begin_again() -> None:
+    release, has_ended = threading.Event(), threading.Event()
+
+    def handle(session: Session, message: Message) -> None:
+        connection = session.connection()
+        release.wait()
+        it: Any
+        for it in session, connection:
+            with suppress(SQLAlchemyError):
+                it.rollback()
+                it.execute(text("INSERT INTO ledger (message_id) VALUES ('late')"))
+                it.commit()
+        has_ended.set()
+
+    assert inbox.Consumer(engine, "plain", handle, timeout=TIMEOUT).process(Message("m")) == "retry"
+    release.set()
+    assert has_ended.wait(PATIENCE) and ledger() == []
+
+
+def test_a_statement_that_outlives_its_handler_is_a_failure_and_ends() -> None:
+    sleepers = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
+    tasks = []
+
+    async def handle(session: AsyncSession, message: Message) -> None:
+        tasks.append(asyncio.create_task(session.execute(text("SELECT pg_sleep(600)"))))
+        await asyncio.to_thread(until, lambda: value(sleepers))
+
+    for driver in "asyncpg", "psycopg":
+        with started(driver) as (runner, engine):
+            assert runner.run(inbox.AsyncConsumer(engine, "plain", handle).process(Message(driver))) == "retry"
+            assert "while one of its statements was running" in last_error()
+            until(lambda: not value(sleepers))
+            with raises(Exception):
+                runner.get_loop().run_until_complete(tasks.pop())
+
+
+def test_the_wrong_engine_or_message_is_refused() -> None:
+    wrong: Any = create_async_engine("postgresql+asyncpg://")
+    with raises(TypeError, "an Engine"):
+        inbox.Consumer(wrong, "plain", book)
+    wrong = inbox.Message("plain", "m", None, None)
+    with raises(TypeError, "sequential_inbox.Message"):
+        inbox.Consumer(engine, "plain", book).process(wrong)
+
+
+def test_the_functions_of_0_6_0() -> None:
+    seen = []
+
+    async def handle(session: AsyncSession, message: inbox.Message) -> None:
+        seen.append(message)
+        session.add(Entry(message_id=message.id))
+        if len(seen) == 1:
+            await session.rollback()
+
+    message = inbox.Message("steps", "one", "a", b"\0", "label", 1)
+    with started("asyncpg") as (runner, engine):
+        runner.run(inbox.process(engine, message, handle))
+        assert ledger() == [] and last_error()
+        skip_backoff()
+        runner.run(inbox.drain(engine, "steps", handle))
+        runner.run(inbox.process(engine, message, handle))
+    assert (seen, ledger()) == ([message] * 2, ["one"])

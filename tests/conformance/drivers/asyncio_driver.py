@@ -1,0 +1,30 @@
+"""Drives sequential_inbox.AsyncConsumer."""
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any
+
+import psycopg
+from psycopg_pool import AsyncConnectionPool
+from sequential_inbox import AsyncConsumer
+
+from python_driver import AsyncDriver
+
+
+class AsyncioDriver(AsyncDriver):
+    @cached_property
+    def pool(self) -> AsyncConnectionPool:
+        return AsyncConnectionPool(min_size=2, max_size=6, open=True)  # at its first use, because it needs the event loop
+
+    def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> AsyncConsumer:
+        return AsyncConsumer(self.pool, name, handle, **options)
+
+    async def query(self, db: psycopg.AsyncConnection, sql: str, values: dict[str, Any]) -> Any:
+        cursor = await db.execute(sql, values)
+        return cursor.description and (await cursor.fetchall())[0][0]
+
+    async def roll_back_in_silence(self, db: psycopg.AsyncConnection) -> None:
+        raise psycopg.Rollback
+
+
+AsyncioDriver().run()

@@ -1,0 +1,298 @@
+"""The commands and the handler of ../README.md, for each consumer of the Python package.
+
+They are coroutines. In a blocking driver, nothing that they await suspends, so run_now() needs no event loop.
+"""
+
+import asyncio
+import inspect
+import json
+import logging
+import multiprocessing
+import os
+import signal
+import sys
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from queue import SimpleQueue
+from typing import Any, NoReturn
+
+import psycopg
+from sequential_inbox import Message, Permanent, Postpone, install
+
+from commands import Command, serve
+
+EFFECT = """SELECT effect(%(consumer)s, %(id)s, %(context)s, %(payload)s, %(type)s, %(position)s, %(headers)s, %(key)s,
+                          %(attempts)s)"""
+HOUR = timedelta(hours=1)
+DELAYS: dict[str, Any] = {
+    "postpone": HOUR,
+    "postpone_forever": timedelta.max,
+    "postpone_negative": timedelta(seconds=-1),
+    "postpone_number": 3600,
+    "postpone_text": "soon",
+}
+SCHEMA = os.environ["INBOX_SCHEMA"]
+TIMEOUT = timedelta(seconds=float(os.environ["INBOX_TIMEOUT"])) if "INBOX_TIMEOUT" in os.environ else None
+
+logging.basicConfig()
+log = logging.getLogger("sequential_inbox")
+log.setLevel(logging.INFO)
+
+
+async def settled(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+def run_now(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("a blocking driver has suspended")
+
+
+def lazy(*_: object) -> Iterator[None]:
+    yield
+
+
+def charge_card() -> NoReturn:
+    raise RuntimeError("the card was not charged") from OSError("the root cause")
+
+
+def fork() -> None:
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[3600])
+    child.start()
+    child.terminate()
+    child.join()
+
+
+class Driver(ABC):
+    """A subclass for each style implements the first four abstract methods, and one for each stack the others."""
+
+    @abstractmethod
+    def handler(self, name: str) -> Callable[..., Any]: ...
+
+    @abstractmethod
+    def start(self, branch: Coroutine[Any, Any, None]) -> None: ...
+
+    @abstractmethod
+    def start_work(self, consumer: Any, in_thread: bool) -> None: ...
+
+    @abstractmethod
+    async def pause(self) -> None: ...
+
+    @abstractmethod
+    def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Any: ...
+
+    @abstractmethod
+    async def query(self, db: Any, sql: str, values: dict[str, Any]) -> Any:
+        """Returns the first value."""
+
+    @abstractmethod
+    async def roll_back_in_silence(self, db: Any) -> None: ...
+
+    async def act(self, db: Any, fault: str) -> None:
+        """Acts out the faults that differ between stacks."""
+        if fault in ("commit", "rollback"):
+            await self.query(db, fault, {})
+
+    def __init__(self) -> None:
+        self.consumers: dict[str, Any] = {}
+        self.kept: Any = None
+        self.releases = 0
+
+    def consumer(self, name: str) -> Any:
+        if name not in self.consumers:
+            self.consumers[name] = self.new_consumer(name, self.handler(name), timeout=TIMEOUT, schema=SCHEMA)
+        return self.consumers[name]
+
+    async def obey(self, command: Command) -> Any:
+        name, it = command.consumer, command.message
+        wrong: Any
+        match command.name:
+            case "deliver":
+                return await settled(self.consumer(name).process(it))
+            case "deliver_text":
+                it = replace(it, payload=None, payload_text=(it.payload or b"").decode())
+                return await settled(self.consumer(name).process(it))
+            case "deliver_surrogate":
+                id, context = (text and text.replace("?", "\ud800") for text in (it.id, it.context))
+                return await settled(self.consumer(name).process(replace(it, id=id, context=context)))
+            case "deliver_number":
+                wrong = {"id": it.id and int(it.id), "context": it.context and int(it.context)}
+                return await settled(self.consumer(name).process(replace(it, **wrong)))
+            case "deliver_object":
+                wrong = {"amount": 10}
+                return await settled(self.consumer(name).process(replace(it, payload=None, payload_text=wrong)))
+            case "deliver_lazy":
+                return await settled(replace(self.consumer(name), handle=lazy).process(it))
+            case "put":
+                await settled(self.consumer(name).put(it))
+            case "drain":
+                while due := await settled(self.consumer(name).poll(1)):
+                    await settled(self.consumer(name).process(due[0]))
+            case "work" | "work_in_thread":
+                self.consumers[name] = replace(self.consumer(name), max_attempts=5, backoff=HOUR, lease=timedelta(seconds=5))
+                self.start_work(self.consumers[name], in_thread=command.name == "work_in_thread")
+            case "release":
+                self.releases += 1
+            case "late":
+                await self.effect(self.kept, name, it)
+            case "autocommit":
+                with psycopg.connect(autocommit=True) as db:
+                    db.execute("SELECT inbox.inbox_take(%s, %s, NULL, NULL)", [name, it.id])
+            case "install":
+                with psycopg.connect() as db:
+                    install(db, SCHEMA)
+            case _:
+                raise LookupError(command.name)
+        return None
+
+    async def effect(self, db: Any, name: str, it: Message) -> Any:
+        return await self.query(db, EFFECT, {
+            "consumer": name, "id": it.id, "context": it.context, "type": it.type, "position": it.position,
+            "payload": it.payload if it.payload_text is None else it.payload_text.encode(),
+            "headers": None if it.headers is None else json.dumps(it.headers), "key": it.message_key, "attempts": it.attempts,
+        })
+
+    async def handle(self, name: str, db: Any, it: Message) -> object:
+        earlier, self.kept, releases = self.kept, db, self.releases
+        match fault := await self.effect(db, name, it):
+            case "raise" | "idle":
+                raise ValueError(f"the handler failed € {it.payload or it.payload_text!r} \0")
+            case "caused":
+                charge_card()
+            case "panic":  # as if the handler had awaited a cancelled task
+                raise asyncio.CancelledError
+            case "swallow":
+                with suppress(Exception):
+                    await self.query(db, "SELECT 1 / 0", {})
+            case "abort":
+                await self.roll_back_in_silence(db)
+            case "crash":
+                os.kill(os.getpid(), signal.SIGKILL)
+            case "permanent":
+                raise Permanent("the handler refused")
+            case "wrapped_permanent":
+                raise RuntimeError from Permanent("the handler refused")
+            case "wrapped_postpone":
+                raise ExceptionGroup("tasks have failed", [Postpone(HOUR)])
+            case _ if fault in DELAYS:
+                raise Postpone(DELAYS[fault])
+            case "wrapped_deadlock":
+                try:
+                    await self.query(db, "SELECT deadlock()", {})
+                except Exception as error:
+                    raise RuntimeError from error
+            case "pass_on":
+                await settled(self.consumer(f"other.{name}").put(it))
+            case "stall":
+                await self.stall(db, name, it, releases)
+            case "late":
+                with suppress(Exception):
+                    await self.effect(earlier, name, it)
+            case "parallel":
+                await self.fail_beside_branches(db, name, it)
+            case "lazy":
+                return lazy()
+            case "fork":
+                fork()
+            case _:
+                await self.act(db, fault)
+        return None
+
+    async def stall(self, db: Any, name: str, it: Message, releases: int) -> None:
+        try:
+            while self.releases == releases:
+                try:
+                    await self.pause()
+                except asyncio.CancelledError:
+                    log.info("the handler was cancelled")
+            await self.effect(db, name, it)
+        finally:
+            log.info("the handler has ended")
+
+    async def fail_beside_branches(self, db: Any, name: str, it: Message) -> None:
+        started = set()
+
+        async def branch(number: int) -> None:
+            with suppress(Exception):
+                while True:
+                    await self.effect(db, name, it)
+                    started.add(number)
+            log.info("a branch has ended")
+
+        for number in range(2):
+            self.start(branch(number))
+        while len(started) < 2:
+            await self.pause()
+        raise ValueError("the third branch has failed")
+
+
+class BlockingDriver(Driver):
+    """Reads the commands in a second thread, because work() needs the main one for signals."""
+
+    def run(self) -> None:
+        self.for_main_thread: SimpleQueue[Callable[[], object]] = SimpleQueue()
+
+        def read() -> None:
+            serve(lambda it: run_now(self.obey(it)))
+            self.for_main_thread.put(sys.exit)
+
+        threading.Thread(target=read, daemon=True).start()
+        self.for_main_thread.get()()
+
+    def handler(self, name: str) -> Callable[..., Any]:
+        return lambda db, it: run_now(self.handle(name, db, it))
+
+    def start(self, branch: Coroutine[Any, Any, None]) -> None:
+        threading.Thread(target=run_now, args=[branch], daemon=True).start()
+
+    def start_work(self, consumer: Any, in_thread: bool) -> None:
+        if in_thread:
+            threading.Thread(target=consumer.work, args=[3], daemon=True).start()
+        else:
+            self.for_main_thread.put(lambda: consumer.work(3))
+
+    async def pause(self) -> None:
+        time.sleep(0.02)  # noqa: ASYNC251
+
+
+class AsyncDriver(Driver):
+    """Reads the commands in a second thread, and runs them in the event loop of the main one."""
+
+    def run(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.end: asyncio.Future[asyncio.Task[None]] = self.loop.create_future()
+        self.branches: list[asyncio.Task[None]] = []
+
+        def read() -> None:
+            serve(lambda it: asyncio.run_coroutine_threadsafe(self.obey(it), self.loop).result())
+            os._exit(0)
+
+        threading.Thread(target=read, daemon=True).start()
+        self.loop.run_until_complete(self.end).result()
+
+    def handler(self, name: str) -> Callable[..., Any]:
+        return lambda db, it: self.handle(name, db, it)
+
+    def start(self, branch: Coroutine[Any, Any, None]) -> None:
+        self.branches.append(asyncio.create_task(branch))
+
+    def start_work(self, consumer: Any, in_thread: bool) -> None:
+        async def work_with_another_pool() -> None:  # a pool belongs to one event loop
+            await type(self)().new_consumer(consumer.name, consumer.handle).work(3)
+
+        if in_thread:
+            threading.Thread(target=asyncio.run, args=[work_with_another_pool()], daemon=True).start()
+        else:
+            self.start(consumer.work(3))
+            self.branches[-1].add_done_callback(self.end.set_result)
+
+    async def pause(self) -> None:
+        await asyncio.sleep(0.02)
