@@ -141,9 +141,12 @@ pub fn a_handler_that_outlives_its_session_is_not_started_again(run: &mut Run) {
         "SELECT last_error LIKE '%still running%' FROM inbox.inbox_messages",
     );
     assert_eq!(run.calls(), 1);
-    let log = run.driver.process.log_with("outlived its lease");
+    // The handler of an earlier case has outlived its lease too.
     let is_named = |line: &str| line.contains("outlived its lease") && line.contains("stalled/1");
-    assert!(log.lines().any(is_named), "the log does not name it");
+    wait_for("the log to name the handler", || {
+        let log = run.driver.process.log_with("outlived its lease");
+        log.lines().any(is_named).then_some(())
+    });
 
     store(run, &others, 0);
     until(run, "SELECT count(*) = 3 FROM effect");
@@ -279,6 +282,8 @@ pub fn a_stored_payload_is_not_sent_back(run: &mut Run) {
         expect(run, &message);
         let (mut log, hex) = (server_log(&run.database), hex(payload.as_bytes()));
         log.retain(|line| line.contains(&payload) || line.contains(&hex));
+        // After an error, the server repeats the statement, into which Django has put the parameters.
+        log.retain(|line| !line.starts_with("STATEMENT:"));
         assert_eq!((run.calls(), log.len()), (2, 2), "{log:#?}");
     }
 }
