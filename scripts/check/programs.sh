@@ -8,7 +8,7 @@
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
-cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0
+cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0 --bin program-for-0-6-0
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 inbox_sql=$PWD/client/inbox.sql
@@ -70,7 +70,7 @@ check_0_5() {
     say "ok 0.5.0 $1"
 }
 
-# check_0_6 NAME INSTALL COMMAND…: the same for the workers that users have copied. They must end at SIGTERM.
+# check_0_6 NAME INSTALL COMMAND…: the same for the programs of 0.6.0. They must end at SIGTERM.
 check_0_6() {
     create_database
     on_database "$database" --output=/dev/null --command='CREATE SCHEMA inbox; SET search_path = inbox' "$2" \
@@ -102,6 +102,8 @@ done
 
 cd ../0.6.0
 for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+    check_0_6 "rust, ${install##*[ /]}" "$install" env DATABASE_URL="host=$PGHOST port=$PGPORT user=$PGUSER dbname=$database" \
+        "$target/debug/program-for-0-6-0"
     check_0_6 "node, ${install##*[ /]}" "$install" node "$EXAMPLES_BUILD/typescript/0.6.0/worker.js"
     check_0_6 "python, ${install##*[ /]}" "$install" "$venv/bin/python" -B python/worker.py
 done
