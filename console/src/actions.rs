@@ -108,6 +108,9 @@ const ACTIONS: [Action; 6] = [RETRY, FORCE, SKIP, FORCE_ALL, SKIP_GAP, CLOSE];
 /// How long a request may go on. What is left then has not been changed.
 const LIMIT: Duration = Duration::from_secs(40);
 
+/// How many messages a trial retries.
+pub(crate) const TRIAL: usize = 10;
+
 /// How many messages a question names.
 const NAMED: usize = 10;
 
@@ -123,8 +126,8 @@ fn ids(targets: &[String]) -> Vec<i64> {
 }
 
 /// Does what a form asks for, and returns what has happened. Its button has the name of an action.
-/// The button's value is a message or an instance, `selected`, or `all` for all messages or gaps
-/// of the filter. Nothing happens if a page is only opened.
+/// The button's value is a message or an instance, `selected`, `all` for all messages or gaps of
+/// the filter, or `first` for a trial with the oldest. Nothing happens if a page is only opened.
 pub(crate) async fn act(
     session: &Session,
     method: Method,
@@ -158,6 +161,10 @@ pub(crate) async fn act(
             gaps.iter().map(|row| row.get(0)).collect()
         }
         "all" => session.targets(filter, action.statuses, until).await?,
+        "first" => {
+            let all = session.targets(filter, action.statuses, until).await?;
+            all.into_iter().take(TRIAL).collect()
+        }
         "selected" => {
             let selected = form.iter().filter(|(name, _)| name == "target");
             // Forms of version 0.3.0 have several targets in one field.

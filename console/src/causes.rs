@@ -1,14 +1,17 @@
 //! Why messages are stuck: a card for each error, gap or missing message, with its repair.
 
+use std::cmp::Reverse;
+
 use maud::{Markup, html};
 use tokio_postgres::Row;
 
 use crate::{
-    actions::{FORCE, RETRY, SKIP, SKIP_GAP},
+    actions::{FORCE, SKIP, SKIP_GAP},
+    buttons::{Failed, button_for_all},
     database::{Filter, Session},
     layout::{Page, age, awaited, grouped, name, plural, time},
+    links::{link, list, on_overview},
     queries::{FAILURES, GROUPED, LISTED},
-    table::{button_for_all, labelled, link, list, on_overview},
 };
 
 /// After how many seconds a due message counts as not fetched.
@@ -18,7 +21,9 @@ struct Card {
     /// The status whose colour it has.
     status: &'static str,
     number: i64,
-    /// What was counted.
+    /// How many messages it holds up, including those that wait for them.
+    held_up: i64,
+    /// What `number` has counted.
     noun: &'static str,
     title: Markup,
     /// Whose messages these are, what waits for them, and since when.
@@ -38,53 +43,72 @@ impl Card {
     }
 }
 
-/// The messages of a consumer that have failed with the same error.
+/// The messages of a consumer that have failed with the same error, or with one of its rare errors.
 fn failure(session: &Session, row: &Row) -> Card {
-    let (number, contexts): (i64, i64) = (row.get("messages"), row.get("contexts"));
+    let [number, poison, errors, contexts, waiting] =
+        ["messages", "poison", "errors", "contexts", "waiting"].map(|it| row.get::<_, i64>(it));
     let [status, kind, consumer, error] =
         ["status", "kind", "name", "error"].map(|it| row.get::<_, String>(it));
-    let is_dead = status == "dead";
+    let (is_dead, is_folded, is_poison) = (status == "dead", errors > 1, poison == number);
     let filter = Filter {
         status,
         kind,
         name: consumer,
-        error,
+        error: if is_folded { String::new() } else { error },
         ..Filter::default()
     };
     let href = match number {
         1 => format!("/messages/{}", row.get::<_, i64>("id")),
         _ => link(&filter),
     };
+    let title = match (is_folded, is_poison, number) {
+        (true, ..) => format!("{} different errors", grouped(errors)),
+        (_, true, 1) => "This message has crashed a process".to_owned(),
+        (_, true, _) => "These messages have crashed a process".to_owned(),
+        _ => row.get("title"),
+    };
     Card {
         status: if is_dead { "dead" } else { "retry" },
         number,
+        held_up: number + waiting,
         noun: match (is_dead, number) {
             (true, 1) => "dead letter",
             (true, _) => "dead letters",
             (false, _) => "to be retried",
         },
-        title: html! { a.short href=(href) { (name(row, "title")) } },
+        title: html! { a.short href=(href) { bdi { (title) } } },
         facts: html! {
             strong { (name(row, "name")) }
             @if contexts > 0 {
-                " · blocks " (plural(contexts, "context")) " with " (plural(row.get("waiting"), "waiting message"))
+                " · blocks " (plural(contexts, "context")) " with " (plural(waiting, "waiting message"))
             }
             " · " @if number > 1 { "last " } (time(row.get("time"))) " ago"
         },
         repair: html! {
-            @if session.may_act {
-                form method="post" action=(on_overview(&filter)) {
-                    @let about = row.get("title");
-                    @if is_dead {
-                        // A retry does not help a message that its sequence has rejected.
-                        (button_for_all(if row.get("are_rejected") { &FORCE } else { &RETRY }, number, about))
-                        (button_for_all(&SKIP, number, about))
-                    } @else {
-                        (labelled(&RETRY, &format!("Retry {} now", grouped(number)), "all", about))
-                    }
-                }
+            @if is_folded {
+                a.button href=(href) { "Show the errors" }
+            } @else {
+                @if is_poison { a.button.safe href=(href) { "Inspect" } }
+                @if session.may_act { (repair(row, &filter, &title)) }
             }
         },
+    }
+}
+
+/// The buttons for the messages that have failed with one error.
+fn repair(row: &Row, filter: &Filter, about: &str) -> Markup {
+    let (number, poison) = (row.get("messages"), row.get("poison"));
+    let is_dead = filter.status == "dead";
+    html! {
+        form method="post" action=(on_overview(filter)) {
+            // A retry does not help a message that its sequence has rejected.
+            @if is_dead && row.get("are_rejected") {
+                (button_for_all(&FORCE, number, about))
+            } @else {
+                (Failed { number, poison }.buttons(about))
+            }
+            @if is_dead || poison == number { (button_for_all(&SKIP, number, about)) }
+        }
     }
 }
 
@@ -106,6 +130,7 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, tokio_postgres::E
     Ok(Card {
         status: "waiting",
         number,
+        held_up: row.get("waiting"),
         noun: match (is_gap, number) {
             (true, 1) => "gap",
             (true, _) => "gaps",
@@ -134,22 +159,39 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, tokio_postgres::E
     })
 }
 
+/// How many messages of a consumer need only a worker: they neither have failed nor are blocked.
+pub(crate) fn backlog(owner: &Row, blocked: &[Row]) -> i64 {
+    let unfailed = ["ready", "leased", "overdue", "waiting"].map(|it| owner.get::<_, i64>(it));
+    let is_own = |row: &&Row| row.get::<_, &str>("name") == owner.get::<_, &str>("name");
+    let blocked = blocked.iter().filter(is_own);
+    let blocked: i64 = blocked.map(|row| row.get::<_, i64>("waiting")).sum();
+    // The two rows are from different snapshots.
+    (unfailed.iter().sum::<i64>() - blocked).max(0)
+}
+
 /// The due messages of a consumer whose workers are behind, or gone.
-fn unfetched(row: &Row) -> Card {
+fn unfetched(row: &Row, blocked: &[Row]) -> Card {
     let [ready, overdue] = ["ready", "overdue"].map(|it| row.get::<_, i64>(it));
+    let held_up = backlog(row, blocked) - row.get::<_, i64>("leased");
+    let behind = held_up - ready - overdue;
     let status = if ready > 0 { "ready" } else { "overdue" };
     Card {
         status: "overdue",
         number: ready + overdue,
+        held_up,
         noun: "not fetched",
         title: html! { "No worker polls, or the workers are behind" },
-        facts: html! { strong { (name(row, "name")) } " · due for " (time(row.get("ready_since"))) },
+        facts: html! {
+            strong { (name(row, "name")) }
+            @if behind > 0 { " · " (plural(behind, "more message")) " behind them" }
+            " · due for " (time(row.get("ready_since")))
+        },
         repair: html! { a.button href=(list(status, "", row.get("name"))) { "Show what is due" } },
     }
 }
 
-/// Dead letters come first. Each kind of cause has its own limit, so that a flood of one kind cannot
-/// hide another.
+/// The cause that holds up the most messages comes first. Each kind of cause has its own limit, so that
+/// a flood of one kind cannot hide another.
 pub(crate) async fn causes(session: &Session, owners: &[Row], blocked: &[Row]) -> Page {
     let failed = |row: &Row| ["dead", "retry", "overdue"].map(|it| row.get::<_, i64>(it));
     let by_error = owners.iter().flat_map(failed).sum::<i64>() <= GROUPED;
@@ -164,8 +206,10 @@ pub(crate) async fn causes(session: &Session, owners: &[Row], blocked: &[Row]) -
         age(row.get("ready_since")).is_some_and(|it| it.as_secs() > LATE)
             && !row.get::<_, bool>("is_paused")
     };
-    cards.extend(owners.iter().filter(is_late).map(unfetched));
-    let more = failures.first().map_or(0, |row| row.get("groups")) - failures.len() as i64;
+    let late = owners.iter().filter(is_late);
+    cards.extend(late.map(|row| unfetched(row, blocked)));
+    cards.sort_by_key(|it| Reverse(it.held_up));
+    let more = failures.first().map_or(0, |row| row.get("cards")) - failures.len() as i64;
     Ok(html! {
         @if cards.is_empty() { p.banner.processed { strong { "Nothing is stuck." } } } @else {
             h2 { "What is stuck, and why" }

@@ -6,15 +6,17 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use deadpool_postgres::{
-    Manager, ManagerConfig, Object, Pool, PoolError, RecyclingMethod, Runtime,
+use deadpool::{
+    Runtime,
+    managed::{Object, Pool, PoolError},
 };
 use serde::{Deserialize, Serialize};
-use tokio_postgres::{Config, Error, NoTls, Row, config::SslMode, types::ToSql};
+use tokio_postgres::{Config, Error, Row, config::SslMode, error::DbError, types::ToSql};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::{
-    Options,
+    connection::Connector,
+    options::Options,
     queries::{CLAIMED, FILTER, NAMES, PACKED, PAYLOADS, PROCESSED, RIGHTS, STORED, WRITES},
     rates::{Meter, Numbers, Rates},
 };
@@ -80,7 +82,7 @@ pub(crate) enum Unavailable {
 }
 
 pub(crate) struct Database {
-    pool: Pool,
+    pool: Pool<Connector>,
     shows_payloads: bool,
     writes: Meter,
     processed: Meter,
@@ -95,18 +97,12 @@ impl Database {
             anyhow!("the connection URL is invalid. Use postgres://user@host/database")
         })?;
         config.options(settings(options, config.get_options().unwrap_or_default()));
-        let recycling = ManagerConfig {
-            recycling_method: RecyclingMethod::Verified,
-        };
-        let manager = if config.get_ssl_mode() == SslMode::Require {
-            let tls = MakeRustlsConnect::with_native_certs();
-            let tls =
-                tls.map_err(|errors| anyhow!("cannot load the root certificates: {errors:?}"))?;
-            Manager::from_config(config, tls.0, recycling)
-        } else {
-            Manager::from_config(config, NoTls, recycling)
-        };
-        let pool = Pool::builder(manager)
+        let tls = (config.get_ssl_mode() == SslMode::Require)
+            .then(MakeRustlsConnect::with_native_certs)
+            .transpose()
+            .map_err(|errors| anyhow!("cannot load the root certificates: {errors:?}"))?
+            .map(|it| it.0);
+        let pool = Pool::builder(Connector { config, tls })
             .max_size(CONNECTIONS)
             .runtime(Runtime::Tokio1)
             .wait_timeout(Some(PATIENCE))
@@ -121,11 +117,12 @@ impl Database {
 
     /// Returns a session for one request.
     pub(crate) async fn open(&self) -> Result<Session, Unavailable> {
-        let client = self.pool.get().await.map_err(|error| match error {
+        let connection = self.pool.get().await.map_err(|error| match error {
             PoolError::Backend(error) => Unavailable::Error(error),
             _ => Unavailable::Busy,
         })?;
-        let row = client
+        let row = connection
+            .client
             .query_one(RIGHTS, &[])
             .await
             .map_err(Unavailable::Error)?;
@@ -133,10 +130,11 @@ impl Database {
             return Err(Unavailable::Outdated);
         }
         Ok(Session {
-            client,
+            connection,
             name: row.get(0),
             may_act: row.get(1),
-            shows_payloads: self.shows_payloads && row.get(2),
+            wants_payloads: self.shows_payloads,
+            may_read_payloads: row.get(2),
             has_statistics: row.get(3),
             time: row.get(4),
             date: row.get(6),
@@ -170,7 +168,7 @@ fn settings(options: &Options, given: &str) -> String {
     let read_only = if options.read_only { "on" } else { "off" };
     let mut settings = format!(
         "{given} -c default_transaction_read_only={read_only} -c lock_timeout=5s
-         -c statement_timeout=30s -c synchronous_commit=off
+         -c statement_timeout=30s -c synchronous_commit=off -c client_min_messages=warning
          -c jit=off -c enable_seqscan=off -c enable_hashjoin=off -c enable_mergejoin=off"
     );
     if let Some(schema) = &options.schema {
@@ -181,7 +179,7 @@ fn settings(options: &Options, given: &str) -> String {
 }
 
 pub(crate) struct Session {
-    client: Object,
+    connection: Object<Connector>,
     /// The role and the database.
     pub(crate) name: String,
     /// Whether the role may call the functions for operators.
@@ -190,13 +188,20 @@ pub(crate) struct Session {
     pub(crate) time: String,
     /// The same in ISO 8601.
     pub(crate) date: String,
+    /// Whether the console was started with `--show-payloads`.
+    pub(crate) wants_payloads: bool,
+    pub(crate) may_read_payloads: bool,
     has_statistics: bool,
-    shows_payloads: bool,
 }
 
 impl Session {
     pub(crate) async fn query(&self, sql: &str, parameters: &[&(dyn ToSql + Sync)]) -> Rows {
-        self.client.query(sql, parameters).await
+        self.connection.client.query(sql, parameters).await
+    }
+
+    /// Returns the server's warnings since the last call.
+    pub(crate) fn take_warnings(&self) -> Vec<DbError> {
+        self.connection.take_warnings()
     }
 
     /// Returns contexts, each with its `cause`: what it waits for, except for messages that wait
@@ -237,7 +242,8 @@ impl Session {
             ..filter.clone()
         };
         let sql = format!(
-            "SELECT m.message_type, e.status, e.flag, count(*) {FILTER} GROUP BY 1, 2, 3 ORDER BY 1"
+            "SELECT m.message_type, e.status, e.flag, count(*), count(*) FILTER (WHERE e.is_poison) AS poison
+             {FILTER} GROUP BY 1, 2, 3 ORDER BY 1"
         );
         self.filtered(&sql, &filter, &[]).await
     }
@@ -245,7 +251,8 @@ impl Session {
     /// Returns the number of messages for each message type and error.
     pub(crate) async fn groups(&self, filter: &Filter) -> Rows {
         let sql = format!(
-            "SELECT m.message_type, e.error, count(*), max(m.state_changed_at) AS time
+            "SELECT m.message_type, e.error, count(*), max(m.state_changed_at) AS time,
+                 count(*) FILTER (WHERE e.is_poison) AS poison
              {FILTER} AND $7 IN (e.status, e.flag)
              GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT 20"
         );
@@ -327,7 +334,7 @@ impl Session {
     /// Returns payloads and headers as text, by message id. They are hidden unless somebody has
     /// asked for them.
     pub(crate) async fn payloads(&self, messages: &[Row]) -> Result<HashMap<i64, String>, Error> {
-        if !self.shows_payloads {
+        if !(self.wants_payloads && self.may_read_payloads) {
             return Ok(HashMap::new());
         }
         let ids: Vec<Option<i64>> = messages.iter().map(|row| row.get("id")).collect();
@@ -362,8 +369,12 @@ impl Session {
             "SELECT inbox_{function}(t.id) FROM {table} t
              WHERE t.id = split_part($1, '/', 1)::bigint AND concat_ws('/', t.id, {version}) = $1"
         );
-        let statement = self.client.prepare_cached(&sql).await?;
-        let row = self.client.query_opt(&statement, &[&target]).await?;
+        let statement = self.connection.client.prepare_cached(&sql).await?;
+        let row = self
+            .connection
+            .client
+            .query_opt(&statement, &[&target])
+            .await?;
         Ok(row.map(|row| row.get(0)))
     }
 }

@@ -6,11 +6,15 @@
 #![forbid(unsafe_code)]
 
 mod actions;
+mod buttons;
 mod causes;
+mod connection;
 mod database;
 mod layout;
+mod links;
 mod log;
 mod messages;
+mod options;
 mod overview;
 mod pages;
 mod pause;
@@ -39,37 +43,7 @@ use hyper_util::{
 };
 use tokio::{net::TcpListener, time::timeout};
 
-use crate::{database::Database, layout::Instead};
-
-/// Serves a web page that shows what is stuck in the inbox, and why.
-#[derive(Parser)]
-#[command(version)]
-struct Options {
-    /// The connection URL, such as postgres://user@host/database. Add ?sslmode=require to encrypt the
-    /// connection
-    #[arg(env = "DATABASE_URL", hide_env_values = true)]
-    database: String,
-
-    /// The schema of the inbox. By default, the search_path decides
-    #[arg(long)]
-    schema: Option<String>,
-
-    /// Disable all actions, whatever privileges the role has
-    #[arg(long)]
-    read_only: bool,
-
-    /// Show the payloads and headers of messages
-    #[arg(long)]
-    show_payloads: bool,
-
-    /// The address to listen on
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8420")]
-    listen: String,
-
-    /// The host name in the browser, if it is not localhost or an IP address
-    #[arg(long, value_name = "NAME")]
-    host: Option<String>,
-}
+use crate::{database::Database, layout::Instead, options::Options};
 
 /// What a page may load: its own style sheet and script, and nothing else.
 const SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \

@@ -14,14 +14,16 @@ use tokio_postgres::Row;
 
 use crate::{
     actions::{FORCE, RETRY, SKIP, act},
+    buttons::{Failed, button_for_all},
     database::{Filter, Session},
     layout::{
         Console, Fields, Instead, Page, address, cell, grouped, head, name, number, page, plural,
         time,
     },
+    links::link,
     pause::banners,
     queries::{ERRORS, GROUPED},
-    table::{LISTS, button_for_all, link, message_table},
+    table::{LISTS, message_table},
 };
 
 /// How much of an error the page of a message shows.
@@ -69,9 +71,9 @@ fn error_table(session: &Session, filter: &Filter, groups: &[Row]) -> Markup {
                     (cell("Newest", time(row.get("time"))))
                     td.right.actions { @if session.may_act {
                         form method="post" action=(group(row)) {
-                            @for action in [RETRY, SKIP] {
-                                (button_for_all(&action, row.get("count"), row.get("error")))
-                            }
+                            @let (number, poison) = (row.get("count"), row.get("poison"));
+                            (Failed { number, poison }.buttons(row.get("error")))
+                            (button_for_all(&SKIP, number, row.get("error")))
                         }
                     } }
                 }
@@ -82,12 +84,16 @@ fn error_table(session: &Session, filter: &Filter, groups: &[Row]) -> Markup {
 
 /// Returns how many messages of a filter have one of these statuses.
 fn count(filter: &Filter, counts: &[Row], statuses: &[&str]) -> i64 {
+    sum("count", filter, counts, statuses)
+}
+
+fn sum(column: &str, filter: &Filter, counts: &[Row], statuses: &[&str]) -> i64 {
     let rows = counts.iter().filter(|row| {
         statuses.contains(&row.get("status"))
             && [Some(""), row.get("status"), row.get("flag")].contains(&Some(&filter.status))
             && ["", row.get("message_type")].contains(&&*filter.message_type)
     });
-    rows.map(|row| row.get::<_, i64>("count")).sum()
+    rows.map(|row| row.get::<_, i64>(column)).sum()
 }
 
 fn tabs(filter: &Filter, counts: &[Row]) -> Markup {
@@ -135,13 +141,30 @@ fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
 }
 
 fn bulk_actions(filter: &Filter, counts: &[Row]) -> Markup {
+    let [number, poison] = ["count", "poison"].map(|it| sum(it, filter, counts, RETRY.statuses));
     html! {
         form.buttons method="post" action=(link(filter)) {
             "All matching messages: "
-            @for action in [RETRY, FORCE, SKIP] {
+            @if number > 0 { (Failed { number, poison }.buttons("")) }
+            @for action in [FORCE, SKIP] {
                 @let number = count(filter, counts, action.statuses);
                 @if number > 0 { (button_for_all(&action, number, "")) }
             }
+            @if poison > 0 { span.poison { "Includes " (plural(poison, "message")) " that crashed a process." } }
+        }
+    }
+}
+
+/// Says how to see the payload of a message, if it is hidden.
+fn payload_hint(session: &Session) -> Markup {
+    let option = html! { "start the console with " code { "--show-payloads" } };
+    let role = "connect with a role that has operator access";
+    html! {
+        @match (session.wants_payloads, session.may_read_payloads) {
+            (true, true) => {},
+            (true, false) => p { "To see its payload, " (role) "." },
+            (false, true) => p { "To see its payload, " (option) "." },
+            (false, false) => p { "To see its payload, " (option) ", and " (role) "." },
         }
     }
 }
@@ -229,7 +252,17 @@ pub(crate) async fn message(
     let title: &str = row.get("idempotence_id");
     let content = html! {
         h1 { (name(row, "message_type")) " " small { bdi { (title) } } }
+        @if row.get("is_poison") {
+            div.banner.dead {
+                p {
+                    strong { "This message has crashed a process." }
+                    " A worker had only this message, and neither finished it nor recorded a failure."
+                    " A retry will probably crash the next worker, so fix the handler or replace the payload first."
+                }
+            }
+        }
         (message_table(&session, &messages).await?)
+        (payload_hint(&session))
         @if !errors.is_empty() {
             h2 { "Errors" @if attempts > 1 { small { " of " (plural(attempts.into(), "failure")) ", newest first" } } }
             ol.errors {

@@ -10,13 +10,14 @@ use tokio_postgres::Row;
 
 use crate::{
     actions::act,
-    causes::causes,
+    causes::{backlog, causes},
     database::{Filter, Session},
     layout::{Console, Fields, Page, address, cell, grouped, head, number, page, time},
+    links::list,
     pause::{banners, switch},
     queries::{BLOCKED, OWNERS},
     rates::{Numbers, Rates},
-    table::{LISTS, list},
+    table::LISTS,
 };
 
 /// A large number. It has the colour of a status and a link to its list, unless it is zero.
@@ -40,16 +41,21 @@ fn totals(owners: &[Row], blocked: &[Row], rates: Option<&Numbers>) -> Markup {
     let sum = |rows: &[Row], column: &str| -> i64 {
         rows.iter().map(|row| row.get::<_, i64>(column)).sum()
     };
-    let unfailed = ["ready", "leased", "overdue", "waiting"].map(|it| sum(owners, it));
-    let backlog = unfailed.iter().sum::<i64>() - sum(blocked, "waiting");
+    let backlog = |is_paused: bool| -> i64 {
+        let owners = owners
+            .iter()
+            .filter(|row| is_paused == row.get::<_, bool>("is_paused"));
+        owners.map(|row| backlog(row, blocked)).sum()
+    };
     let (dead, contexts) = (sum(owners, "dead"), sum(blocked, "contexts"));
     let noun = |number, noun| format!("{noun}{}", if number == 1 { "" } else { "s" });
     html! {
         ul.totals {
             (total(dead, &noun(dead, "dead letter"), "dead", &list("dead", "", "")))
             (total(contexts, &noun(contexts, "blocked context"), "waiting", &list("waiting", "", "")))
-            (total(backlog, "in the backlog", "ready", &list("", "", "")))
-            li { strong { (rate(rates, "claims")) } " new claims a minute" }
+            (total(backlog(false), "in the backlog", "ready", &list("", "", "")))
+            @if backlog(true) > 0 { (total(backlog(true), "held by a pause", "paused", &list("", "", ""))) }
+            li { strong { (rate(rates, "claims")) } " claims a minute, including retries" }
             li { strong { (rate(rates, "taken")) } " dequeued a minute" }
         }
     }

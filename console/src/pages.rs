@@ -15,15 +15,17 @@ use tokio_postgres::Row;
 
 use crate::{
     actions::{CLOSE, FORCE_ALL, RETRY, SKIP_GAP, act, missing_positions},
+    buttons::{Failed, button, labelled},
     database::{Filter, PAGE, pattern},
     layout::{
         Console, Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural,
         time,
     },
+    links::link,
     pause::banners,
     picture::{answer, is_by_arrival, line, order, positions},
     queries::{CONTEXT, EXACT, FOUND, QUEUE, TYPES},
-    table::{button, labelled, link, message_table},
+    table::message_table,
 };
 
 fn context_table(rows: &[Row]) -> Markup {
@@ -117,6 +119,7 @@ fn repairs(context: &Row, messages: &[Row]) -> Markup {
     let target = context.get("target");
     let can_retry =
         |row: &Row| RETRY.statuses.contains(&row.get("status")) && !row.get::<_, bool>("rejected");
+    let poison = messages.iter().filter(|row| row.get("is_poison")).count() as i64;
     let close = match waiting {
         0 => CLOSE.button.to_owned(),
         _ => format!("Close and dead-letter {}", plural(waiting, "message")),
@@ -124,7 +127,7 @@ fn repairs(context: &Row, messages: &[Row]) -> Markup {
     html! {
         form.buttons method="post" {
             @if messages.iter().any(can_retry) {
-                (labelled(&RETRY, &RETRY.applied_to(&plural(failed, "failed message")), "all", ""))
+                (Failed { number: failed, poison }.buttons_for(&plural(failed, "failed message"), ""))
             }
             @if let Some(positions) = missing_positions(context) {
                 (labelled(&SKIP_GAP, &SKIP_GAP.applied_to(&positions), target, ""))

@@ -1,13 +1,14 @@
 //! Paused consumers, and the buttons that pause and resume them.
 
 use maud::{Markup, html};
+use tokio_postgres::error::DbError;
 
 use crate::{
     database::{Filter, Session},
     layout::{Page, describe, name, time},
+    links::on_overview,
     log::Entry,
     queries::PAUSED,
-    table::on_overview,
 };
 
 /// The button that pauses or resumes a consumer. Its name is in the URL, because a browser changes
@@ -50,9 +51,11 @@ pub(crate) async fn set(session: &Session, action: &'static str, filter: &Filter
     // Unlike a lost retry, a pause that a crash has undone does harm.
     let sql = format!("SELECT inbox_{action}($1), set_config('synchronous_commit', 'on', true)");
     let name = &filter.name;
+    // What the server has said until now is not about this action.
+    session.take_warnings();
     let result = session.query(&sql, &[name]).await;
     let result = result.map(|rows| rows.iter().any(|row| row.get(0)));
-    entry.end(match (action, result) {
+    let outcome = match (action, result) {
         (_, Err(error)) => format!("Could not {action} {name}: {}", describe(&error)),
         ("pause", Ok(true)) => format!(
             "Paused {name}. Running handlers finish. Code that calls inbox_claim, inbox_receive or inbox_next goes on."
@@ -60,5 +63,13 @@ pub(crate) async fn set(session: &Session, action: &'static str, filter: &Filter
         ("pause", Ok(false)) => format!("{name} was already paused."),
         (_, Ok(true)) => format!("Resumed {name}."),
         (_, Ok(false)) => format!("{name} was not paused."),
-    })
+    };
+    let warnings: String = session.take_warnings().iter().map(warning).collect();
+    entry.end(warnings + &outcome)
+}
+
+fn warning(report: &DbError) -> String {
+    let more = [report.detail(), report.hint()].into_iter().flatten();
+    let more: String = more.map(|it| format!("{it} ")).collect();
+    format!("Warning: {}. {more}", report.message())
 }

@@ -9,28 +9,64 @@ macro_rules! status {
     };
 }
 
-/// The first line of the error of the row `m`. It is never empty, which in a filter means all errors.
-macro_rules! headline {
+/// Whether the row `m` has failed because it crashed a process: a lease expired that it had alone.
+macro_rules! is_poison {
     () => {
-        "coalesce(nullif(split_part(ltrim(left(m.last_error, 200), E' \\r\\n'), E'\\n', 1), ''),
-            CASE WHEN m.attempts = 0 AND m.status <> 'dead' THEN 'postponed' ELSE 'no error' END)"
+        "m.id IN (SELECT p.id FROM sequenced_message p
+            WHERE p.state = 'FAILED' AND p.leased_alone AND p.leased_until IS NULL)"
     };
 }
 
-/// The group of the error of the row `m`: its first line, with `#` for each word that has a digit, such
-/// as an id or a time. Status codes stay, because a 503 is retried and a 422 is not: a short number after
-/// a word like "status", one at the start or before a reason phrase, and an SQLSTATE.
+/// The start of the first line of the error of the row `m`. It is never empty, which in a filter means
+/// all errors.
+#[rustfmt::skip]
+macro_rules! headline {
+    ($length:literal) => { concat!("
+        coalesce(nullif(split_part(ltrim(left(m.last_error, ", $length, r"), E' \r\n'), E'\n', 1), ''),
+            CASE WHEN m.attempts = 0 AND m.status <> 'dead' THEN 'postponed' ELSE 'no error' END)") };
+}
+
+/// A regular expression for the parts of an error that look like values, but tell causes apart: a 503
+/// is retried, and a 422 is not.
+#[rustfmt::skip]
+macro_rules! meaningful {
+    () => { concat!(
+        // A short number after a word like "status".
+        r"([Ss]tatus|STATUS|[Cc]ode|CODE|[Hh]ttp|HTTP(/[0-9.]+)?|[Ee]rrno|[Ee]rror|[Rr]esponse",
+        r"|returned|answered|responded( with)?)[^[:alnum:]/.]{1,4}\d{1,3}\M",
+        // An HTTP error at the start, before a reason phrase, in brackets, or as an outcome.
+        r"|^[45]\d\d\M|\m[45]\d\d \(?[A-Z][a-z]|[[(<](?=[45]\d\d[])>])",
+        r"|(failed( with)?|got|Exception|->)[^[:alnum:]/.]{1,4}[45]\d\d\M",
+        r"|(SQLSTATE|SQLState|sqlstate)\W{1,3}[0-9A-Z]{5}\M",
+        // The quote that opens the error itself, as in Error("timeout") or {"message": "timeout"}.
+        r#"|(^|(Error|Exception)\(|(code|detail|error|message|reason|status|type)["']: ?)["']"#,
+        // The quote that closes a key of JSON.
+        r#"|["'](?=: ?["'{[0-9])"#) };
+}
+
+/// A regular expression for the parts of an error that differ from message to message. A quoted text
+/// may have lost its end, and an apostrophe is no quote.
+#[rustfmt::skip]
+macro_rules! values {
+    () => { concat!(
+        r#"\Y"[^"_]*("\Y|$)|\Y'([^'_]|\y'\y)*('\Y|$)|\Y`[^`_]*`\Y|“[^”_]*”|‘[^’_]*’"#,
+        // An email address.
+        r"|\m[[:alnum:].+\n-]+@[[:alnum:].-]*[[:alnum:]]",
+        // A word with a digit, such as an id or a time.
+        r"|\m[[:alnum:]-]*[0-9][[:alnum:]-]*\M") };
+}
+
+/// The group of the error of the row `m`: its first line, with `#` for each value. It is cut after
+/// that, so that the length of a value does not decide where it ends.
 ///
-/// Lookbehinds would double the time. Instead, underscores around a code keep it from being a word,
-/// and meanwhile line breaks stand in for the text's own underscores.
+/// Lookbehinds would double the time. Instead, underscores around a meaningful part keep it from being
+/// a value, and meanwhile line breaks stand in for the text's own underscores.
 #[rustfmt::skip]
 macro_rules! error_group {
     () => { concat!("
-        translate(regexp_replace(regexp_replace(translate(", headline!(), r", '_', E'\n'),
-            '([Ss]tatus|STATUS|[Cc]ode|CODE|[Hh]ttp|HTTP(/[0-9.]+)?|[Ee]rrno|[Ee]rror|[Rr]esponse'
-            '|returned|answered|responded( with)?)[^[:alnum:]/.]{1,4}\d{1,3}\M'
-            '|^[45]\d\d\M|\m[45]\d\d \(?[A-Z][a-z]|(SQLSTATE|SQLState|sqlstate)\W{1,3}[0-9A-Z]{5}\M', '_\&_', 'g'),
-            '\m[[:alnum:]-]*[0-9][[:alnum:]-]*\M', '#', 'g'), E'\n_', '_')") };
+        left(translate(regexp_replace(regexp_replace(translate(", headline!(300), r", '_', E'\n'),
+            $re$", meaningful!(), r"$re$, '_\&_', 'g'),
+            $re$", values!(), r"$re$, '#', 'g'), E'\n_', '_'), 200)") };
 }
 
 /// Up to how many failed messages are grouped by error. For more, that takes too many seconds.
@@ -47,6 +83,7 @@ macro_rules! derived {
                 AND (m.forgiven_attempts = 0 OR m.attempts > m.forgiven_attempts) THEN 'retrying'
         END AS flag,
         ", error_group!(), " AS error,
+        ", is_poison!(), " AS is_poison,
         CASE m.status WHEN 'dead' THEN -1 ELSE 1 END
             * extract(epoch FROM m.state_changed_at) AS place) AS e") };
 }
@@ -99,7 +136,8 @@ pub(crate) const PROCESSED: &str = "
     GROUP BY 1";
 
 /// How many claims were inserted, and how many stored messages were taken. PostgreSQL counts both in
-/// either edition, including those that were rolled back.
+/// either edition, including those that were rolled back. A failure gives its claim back, so a retry or
+/// a skip inserts it again, and no counter tells that from a new message.
 pub(crate) const WRITES: &str = "
     SELECT CASE s.relname WHEN 'sequenced_message' THEN 'taken' ELSE 'claims' END,
         sum(CASE s.relname WHEN 'sequenced_message' THEN s.n_tup_del ELSE s.n_tup_ins END)::double precision
@@ -155,16 +193,21 @@ pub(crate) const GAPS: &str = concat!("
     SELECT c.target FROM ", waiting_contexts!(), "
     WHERE c.name = $1 AND c.cause = 'gap' ORDER BY c.since, c.id LIMIT 1000");
 
-/// Failed messages by consumer and error, with the contexts that they block and the number of all such
-/// `groups`. Each consumer has its largest groups here, and its small ones if they block a context.
-/// Unless the parameter is true, all errors count as one.
+/// Failed messages by consumer and error, with the contexts that they block, and the number of all such
+/// `cards`. Those that hold up the most messages come first. Unless the parameter is true, all errors
+/// count as one.
+///
+/// A group is small if it blocks nothing and has fewer than 10 messages, or if its consumer has five that
+/// hold up more. More than three small groups become one row, which counts them as `errors`. A poison
+/// message is never hidden there.
 #[rustfmt::skip]
 pub(crate) const FAILURES: &str = concat!("
     WITH failed AS (
         SELECT m.name, CASE e.status WHEN 'dead' THEN 'dead' ELSE e.flag END AS status,
             CASE WHEN $1 THEN e.error ELSE '' END AS error,
             m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
-            min(", headline!(), ") AS first, max(", headline!(), ") AS last,
+            min(", headline!(200), ") AS first, max(", headline!(200), ") AS last,
+            count(*) FILTER (WHERE e.is_poison) AS poison,
             bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid
         FROM inbox_messages m ", derived!(), "
         WHERE m.state = 'FAILED' AND (e.status = 'dead' OR e.flag = 'retrying')
@@ -176,7 +219,7 @@ pub(crate) const FAILURES: &str = concat!("
                 WHEN $1 THEN f.error
                 ELSE 'Various errors, too many to group. Search them.'
             END AS title,
-            sum(f.messages)::bigint AS messages, min(f.id) AS id, max(f.time) AS time,
+            sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected AND NOT f.has_invalid) AS are_rejected,
             count(*) FILTER (WHERE w.waiting > 0) AS contexts, sum(w.waiting)::bigint AS waiting
         FROM failed f
@@ -184,12 +227,21 @@ pub(crate) const FAILURES: &str = concat!("
             SELECT count(*) AS waiting FROM sequenced_message m
             WHERE m.sequence_instance_id = f.instance AND m.state = 'WAITING' AND NOT f.are_rejected
               AND (f.status <> 'dead' OR (SELECT t.on_failure FROM sequence_type t WHERE t.name = f.name) = 'block')) AS w
-        GROUP BY 1, 2, 3)
-    SELECT * FROM (
-        SELECT g.*, count(*) OVER () AS groups, row_number() OVER (
-            PARTITION BY g.name, g.status, g.contexts > 0 ORDER BY g.messages DESC, g.time DESC) AS rank
-        FROM grouped g ORDER BY rank, g.contexts DESC, g.messages DESC LIMIT 20) AS g
-    ORDER BY g.status, g.messages DESC, g.contexts DESC, g.name, g.error");
+        GROUP BY 1, 2, 3),
+    sized AS (
+        SELECT g.*, g.poison < g.messages AND (g.waiting = 0 AND g.messages < 10 OR row_number() OVER (
+            PARTITION BY g.name, g.status ORDER BY g.messages + g.waiting DESC, g.error) > 5) AS is_small
+        FROM grouped g),
+    folded AS (
+        SELECT s.*, s.is_small AND count(*) FILTER (WHERE s.is_small) OVER (PARTITION BY s.name, s.status) > 3 AS is_folded
+        FROM sized s)
+    SELECT f.name, f.status, count(*) AS errors, min(f.error) AS error, min(f.kind) AS kind, min(f.title) AS title,
+        sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
+        bool_and(f.are_rejected) AS are_rejected, sum(f.contexts)::bigint AS contexts,
+        sum(f.waiting)::bigint AS waiting, count(*) OVER () AS cards
+    FROM folded f
+    GROUP BY f.name, f.status, CASE WHEN NOT f.is_folded THEN f.error END
+    ORDER BY sum(f.messages + f.waiting) DESC, f.status, f.name, error LIMIT 20");
 
 /// The contexts with these ids, in their order.
 pub(crate) const LISTED: &str =
@@ -306,7 +358,7 @@ pub(crate) const STORED: &str = concat!("
          WHERE i.id = m.sequence_instance_id AND i.next_position IS NOT NULL) AS position,
         ", status!(), " AS status, m.attempts, left(m.last_error, 500) AS error, s.rejected,
         m.waits_for, m.invalid, left(nullif(m.type, m.message_type), 500) AS label, m.leased_until,
-        m.lease_expired_at,
+        m.lease_expired_at, ", is_poison!(), " AS is_poison,
         concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target,
         CASE WHEN m.status IN ('retry', 'overdue') THEN m.next_attempt_at
             ELSE m.state_changed_at END AS time
@@ -325,7 +377,7 @@ pub(crate) const CLAIMED: &str = "
         END AS status,
         0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
         false AS invalid, NULL AS label, NULL::timestamptz AS leased_until,
-        NULL::timestamptz AS lease_expired_at, NULL AS target,
+        NULL::timestamptz AS lease_expired_at, false AS is_poison, NULL AS target,
         coalesce(c.processed_at, c.claimed_at) AS time
     FROM claim c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
     WHERE NOT EXISTS (
@@ -344,7 +396,7 @@ pub(crate) const PACKED: &str = "
     SELECT NULL, o.name, o.name, k.id, NULL, NULL, NULL, 'claimed', 0,
         format('between %s and %s UTC', to_char(p.claimed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI'),
             to_char(t.before AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI')),
-        false, NULL, false, NULL, NULL, NULL, NULL, t.before
+        false, NULL, false, NULL, NULL, NULL, false, NULL, t.before
     FROM owner o
     CROSS JOIN (SELECT DISTINCT id FROM unnest($1) AS id WHERE octet_length(id) BETWEEN 1 AND 1024) AS k
     CROSS JOIN LATERAL inbox_lookup(o.name, k.id) AS p

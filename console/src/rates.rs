@@ -11,7 +11,7 @@ pub(crate) type Numbers = HashMap<String, f64>;
 
 /// Messages per minute. The first page view has none yet.
 pub(crate) struct Rates {
-    /// For the whole inbox: new `claims`, and stored messages that were `taken`.
+    /// For the whole inbox: `claims` that were inserted, and stored messages that were `taken`.
     pub(crate) writes: Option<Numbers>,
     /// What each consumer has processed.
     pub(crate) owners: Option<Numbers>,

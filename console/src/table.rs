@@ -1,12 +1,13 @@
-//! The table of messages that several pages show, with its links and buttons.
+//! The table of messages that several pages show, with its buttons.
 
 use maud::{Markup, html};
 use tokio_postgres::Row;
 
 use crate::{
     actions::{Action, FORCE, RETRY, SKIP},
-    database::{Filter, Session},
-    layout::{Page, awaited, grouped, head, name, time},
+    buttons::{button, retry_anyway},
+    database::Session,
+    layout::{Page, awaited, head, name, time},
     picture::badge,
 };
 
@@ -20,51 +21,6 @@ pub(crate) const LISTS: [(&str, &str); 7] = [
     ("overdue", "Retry overdue"),
     ("retry", "Retry scheduled"),
 ];
-
-fn query(filter: &Filter) -> String {
-    serde_urlencoded::to_string(filter).unwrap_or_default()
-}
-
-/// Returns the URL of a list.
-pub(crate) fn link(filter: &Filter) -> String {
-    format!("/messages?{}", query(filter))
-}
-
-/// Returns the URL of a consumer's messages with one status.
-pub(crate) fn list(status: &str, kind: &str, name: &str) -> String {
-    link(&Filter {
-        status: status.to_owned(),
-        kind: kind.to_owned(),
-        name: name.to_owned(),
-        ..Filter::default()
-    })
-}
-
-/// Returns the URL of a form that acts on a filter, and then shows the overview.
-pub(crate) fn on_overview(filter: &Filter) -> String {
-    format!("/?{}", query(filter))
-}
-
-/// A button that sends its form. A screen reader also says what it is `about`. Only what can be undone
-/// looks inviting.
-pub(crate) fn labelled(action: &Action, text: &str, target: &str, about: &str) -> Markup {
-    let label = (!about.is_empty()).then(|| format!("{text} {about}"));
-    let class = if action.is_safe() { "safe" } else { "final" };
-    html! { button class=(class) name=(action.name) value=(target) aria-label=[label] { (text) } }
-}
-
-pub(crate) fn button(action: &Action, target: &str, about: &str) -> Markup {
-    labelled(action, action.button, target, about)
-}
-
-/// A button for everything that matches the filter in the URL of its form.
-pub(crate) fn button_for_all(action: &Action, number: i64, about: &str) -> Markup {
-    let targets = match action.is_for_instance() {
-        true => action.count(number as usize),
-        false => grouped(number),
-    };
-    labelled(action, &action.applied_to(&targets), "all", about)
-}
 
 /// Returns what can be done with a message.
 fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
@@ -86,6 +42,7 @@ fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
 /// Says why a message is still stored.
 fn details(row: &Row, payload: Option<&String>) -> Markup {
     html! {
+        @if row.get("is_poison") { div.poison { "It has crashed a process." } }
         @if let Some(until) = row.get("leased_until") {
             div { "lease expires " (time(Some(until))) }
         } @else if let Some(at) = row.get("lease_expired_at") {
@@ -141,7 +98,13 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
             td { (badge(status)) @if status != "leased" { " " small { (time(row.get("time"))) } } }
             td { (details(row, payload)) }
             td.right.actions {
-                @for action in actions { (button(action, target, &label)) }
+                @for action in actions {
+                    @if action.name == RETRY.name && row.get("is_poison") {
+                        (retry_anyway("it", target, &label))
+                    } @else {
+                        (button(action, target, &label))
+                    }
+                }
             }
         }
     }
@@ -153,15 +116,17 @@ pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
     let payload = |row: &Row| payloads.get(&row.get::<_, Option<i64>>("id")?);
     let actions: Vec<_> = rows.iter().map(|row| actions(session, row)).collect();
     let has = |action: &&Action| actions.iter().flatten().any(|it| it.name == action.name);
+    // A single message needs no selection.
+    let has_choice = actions.iter().filter(|it| !it.is_empty()).count() > 1;
     Ok(html! {
         form method="post" {
-            table.messages {
+            table.messages.single[!has_choice] {
                 (head(&["Message", "Context", "Status", "Details"], &["Actions"]))
                 @for (row, actions) in rows.iter().zip(&actions) {
                     (message_row(row, actions, payload(row)))
                 }
             }
-            @if actions.iter().any(|it| !it.is_empty()) {
+            @if has_choice {
                 p.buttons {
                     "Selected messages: "
                     @for action in [&RETRY, &FORCE, &SKIP].into_iter().filter(has) {

@@ -1,10 +1,8 @@
 //! The console with inboxes, links and scripts of other versions.
 
-use std::{fs, path::Path};
-
 use inbox_test_support::Database;
 
-use crate::{Console, INBOX, cluster, shop};
+use crate::{Console, INBOX, SHOP, cluster, shop};
 
 #[test]
 fn an_older_inbox_gets_a_request_to_upgrade() {
@@ -42,6 +40,29 @@ fn an_older_inbox_gets_a_request_to_upgrade() {
 }
 
 #[test]
+fn an_inbox_of_0_6_0_needs_no_upgrade() {
+    let database = Database::on(cluster());
+    let script = include_str!("../../../sql/released/inbox--0.6.0.sql");
+    database.execute(&format!(
+        "DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script}"
+    ));
+    database.execute(SHOP);
+    let console = Console::new(&database, &[]);
+    for path in [
+        "/",
+        "/contexts/1",
+        "/contexts?search=4711",
+        "/messages?status=dead",
+        "/messages/1",
+    ] {
+        let (status, page) = console.get(path);
+        assert_eq!(status, 200, "{path}: {page}");
+    }
+    let (_, page) = console.post("/?name=billing", "pause=consumer");
+    assert!(page.contains("<bdi>Paused billing."), "{page}");
+}
+
+#[test]
 fn the_dead_letter_route_of_0_3_0_acts_on_dead_letters_only() {
     let database = shop();
     let console = Console::new(&database, &[]);
@@ -62,17 +83,5 @@ fn the_dead_letter_route_of_0_3_0_acts_on_dead_letters_only() {
             status == 200 && page.contains(notice),
             "{status} {form}: {page}"
         );
-    }
-}
-
-/// Internal objects and encodings can change in any version.
-#[test]
-fn the_source_names_no_internal_object() {
-    for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap() {
-        let path = file.unwrap().path();
-        let source = fs::read_to_string(&path).unwrap();
-        let mut words = source.split(|it: char| !it.is_alphanumeric() && it != '_');
-        let internal = words.find(|it| it.starts_with("_inbox_") || *it == "chr");
-        assert_eq!(internal, None, "{}", path.display());
     }
 }

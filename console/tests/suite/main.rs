@@ -4,10 +4,13 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod browser;
+mod causes;
 mod compatibility;
 mod limits;
 mod outage;
+mod pause;
 mod protocol;
+mod source;
 
 use std::{
     fs,
@@ -92,10 +95,31 @@ impl Drop for Console {
 /// The shop of `make console`.
 const SHOP: &str = include_str!("../../example.sql");
 
+/// Defines `pg_temp.crash(consumer)`.
+const CRASH: &str = include_str!("crash.sql");
+
 fn shop() -> Database {
     let database = Database::on(cluster());
     database.execute(SHOP);
     database
+}
+
+/// Returns the text of each card of the overview.
+fn cards(console: &Console) -> Vec<String> {
+    let (status, page) = console.get("/");
+    assert_eq!(status, 200, "{page}");
+    let cards = page.split("<p class=\"count\">").skip(1);
+    let cards = cards.map(|it| visible(it.split("</li>").next().unwrap()));
+    cards.collect()
+}
+
+/// Checks how each card of the overview starts, and that there are no others.
+fn assert_cards(console: &Console, expected: &[&str]) {
+    let found = cards(console);
+    assert_eq!(found.len(), expected.len(), "{found:#?}");
+    for (card, start) in found.iter().zip(expected) {
+        assert!(card.starts_with(start), "{start}: {found:#?}");
+    }
 }
 
 /// A database whose name looks good in a picture.

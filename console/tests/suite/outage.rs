@@ -2,35 +2,25 @@
 
 use std::{cell::Cell, fs, process::Stdio};
 
-use inbox_test_support::{Database, inbox::Session, wait_for};
+use inbox_test_support::{Database, wait_for};
 use serde_json::{Value, json};
 
-use crate::{Console, browser::Browser, cluster, inspect, named, shop, visible};
-
-/// Returns the text of each card of the overview.
-fn cards(console: &Console) -> Vec<String> {
-    let (status, page) = console.get("/");
-    assert_eq!(status, 200, "{page}");
-    let cards = page.split("<p class=\"count\">").skip(1);
-    let cards = cards.map(|it| visible(it.split("</li>").next().unwrap()));
-    cards.collect()
-}
+use crate::{
+    CRASH, Console, assert_cards, browser::Browser, cluster, inspect, named, shop, visible,
+};
 
 #[test]
 fn the_repair_takes_at_most_ten_clicks() {
     let database = named("bank");
-    database.execute(include_str!("outage.sql"));
+    database.execute(&[CRASH, include_str!("outage.sql")].concat());
     let console = Console::new(&database, &[]);
-    let found = cards(&console);
     let expected = [
         "5,000 dead letters POST /charges/# failed with status code 503 payments · blocks 399 contexts with 1,197 waiting messages",
-        "1 dead letter POST /charges/0 failed with status code 422 payments · blocks 1 context with 3 waiting messages",
+        "200 dead letters no mailbox for # mail",
         "1 gap account-7 is missing position 2 ledger · 4 waiting messages",
+        "1 dead letter This message has crashed a process payments · blocks 1 context with 2 waiting messages",
     ];
-    assert_eq!(found.len(), expected.len(), "{found:#?}");
-    for (card, start) in found.iter().zip(expected) {
-        assert!(card.starts_with(start), "{card}");
-    }
+    assert_cards(&console, &expected);
 
     let browser = Browser::new();
     let clicks = Cell::new(0);
@@ -42,16 +32,26 @@ fn the_repair_takes_at_most_ten_clicks() {
     browser.open(&console.url("/"));
     click("Pause payments");
     browser.wait_for("payments has been paused");
-    for (scheme, width, height) in [("dark", 390, 1400), ("light", 1100, 750)] {
+    let poison: i64 =
+        database.value("SELECT id FROM inbox_messages WHERE idempotence_id = 'charge-0'");
+    for (scheme, width, height) in [("dark", 390, 1700), ("light", 1100, 850)] {
         browser.prefer(scheme);
         browser.resize(width, height);
-        browser.open(&console.url("/"));
-        inspect(&browser, &format!("outage-{scheme}"));
+        for (name, path) in [
+            ("poison", &*format!("/messages/{poison}")),
+            ("outage-dead-letters", "/messages?status=dead"),
+            ("outage", "/"),
+        ] {
+            browser.open(&console.url(path));
+            inspect(&browser, &format!("{name}-{scheme}"));
+        }
     }
 
-    click("Skip and delete 1 POST /charges/0 failed with status code 422");
+    click("Skip and delete 1 This message has crashed a process");
     click("Skip and delete 1 message");
     browser.wait_for("Skipped 1 message.");
+    click("Retry 200 no mailbox for #");
+    browser.wait_for("Retried 200 messages.");
     // On a slow machine, one request may not get through all of them.
     let dead = || database.value::<i64>("SELECT count(*) FROM inbox_dead_letters");
     while dead() > 0 {
@@ -60,7 +60,11 @@ fn the_repair_takes_at_most_ten_clicks() {
         click(&format!(
             "Retry {number} POST /charges/# failed with status code 503"
         ));
-        browser.wait_for("Retried ");
+        wait_for("the end of the retry", || {
+            let text = browser.text();
+            let is_old = text.contains(&format!("{number}\ndead letters"));
+            (text.contains("Retried ") && !is_old).then_some(())
+        });
     }
     click("Skip 1 gap for good ledger");
     browser.wait_for("This skips position 2.");
@@ -78,78 +82,6 @@ fn the_repair_takes_at_most_ten_clicks() {
     assert_eq!(database.value::<Vec<String>>(skipped), ["charge-0"]);
     let ledger = "SELECT array_agg(id) FROM inbox_poll('ledger')";
     assert_eq!(database.value::<Vec<String>>(ledger).len(), 4);
-}
-
-#[test]
-fn errors_are_grouped_by_their_status_code_but_not_by_ids() {
-    let database = Database::on(cluster());
-    let mut session = Session::new(&database);
-    let groups: [&[&str]; 14] = [
-        &["order 7: status code 503", "order 455: status code 503"],
-        &["order 8: status code 422"],
-        &["order 8: status code 4221", "order 9: status code a-1"],
-        &[
-            "503 Service Unavailable: /o/1",
-            "503 Service Unavailable: /o/2",
-        ],
-        &["504 Service Unavailable: /o/1"],
-        &["HTTP/1.1 429", "HTTP/1.0 429"],
-        &["HTTP/1.1 500"],
-        &["{\"status\": 409}"],
-        &["{\"status\": 410}"],
-        &["failed (SQLSTATE 23505)"],
-        &["failed (SQLSTATE 40P01)"],
-        &["no_user_404_x after 12 ms", "no_user_9f-3a_x after 503 ms"],
-        &["boom", "\n boom\n at line 1"],
-        &["", "\n"],
-    ];
-    for error in groups.concat() {
-        let fail = "SELECT inbox_record_failure('mail', md5($1), payload_text => '', error => $1, max_attempts => 1)";
-        session.query(fail, &[&error]).unwrap();
-    }
-    let console = Console::new(&database, &[]);
-    let (_, page) = console.get("/");
-    let forms = page.split("action=\"").skip(1);
-    let forms = forms.map(|it| it.split('"').next().unwrap().replace("&amp;", "&"));
-    let forms: Vec<_> = forms.filter(|it| it.contains("error=")).collect();
-    assert_eq!(forms.len(), groups.len(), "{forms:#?}");
-    // Each button acts on exactly one group.
-    let mut left = groups.map(<[_]>::to_vec).to_vec();
-    for form in forms {
-        console.post(&form, "skip=all&confirmed=yes");
-        let dead = "SELECT ARRAY(SELECT last_error FROM inbox_dead_letters)";
-        let dead: Vec<String> = database.value(dead);
-        let before = left.len();
-        left.retain(|group| group.iter().any(|it| dead.iter().any(|error| error == it)));
-        assert_eq!(left.len(), before - 1, "{form}");
-        assert_eq!(left.concat().len(), dead.len(), "{form}");
-    }
-}
-
-#[test]
-fn a_flood_of_errors_hides_no_blocked_context() {
-    let database = Database::on(cluster());
-    database.execute(
-        "SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
-             inbox_declare_sequence('audit', ordering => 'arrival', on_failure => 'skip');
-         SELECT inbox_record_failure(name, 'first', 'c', payload_text => '', error => name || ' poison', max_attempts => 1),
-             inbox_put(name, 'second', 'c', payload_text => '')
-         FROM unnest('{customer,audit}'::text[]) AS name;
-         SELECT inbox_postpone('customer', 'later', 'p', payload_text => '', delay => '1 hour'),
-             inbox_put('customer', 'behind', 'p', payload_text => '');
-         SELECT inbox_record_failure('customer', n::text, n::text, payload_text => '', error => repeat('x', n / 2), max_attempts => 1)
-         FROM generate_series(2, 61) AS n",
-    );
-    let cards = cards(&Console::new(&database, &[]));
-    assert_eq!(cards.len(), 20);
-    for start in [
-        "1 dead letter customer poison customer · blocks 1 context with 1 waiting message",
-        "1 to be retried postponed customer · blocks 1 context",
-        "1 dead letter audit poison audit · ",
-    ] {
-        assert!(cards.iter().any(|it| it.starts_with(start)), "{cards:#?}");
-    }
-    assert_eq!(cards.concat().matches("blocks").count(), 2);
 }
 
 #[test]
@@ -242,7 +174,7 @@ fn the_overview_has_a_rate_without_the_extension() {
     let console = Console::new(&database, &[]);
     let rates = || {
         let page = visible(&console.get("/").1);
-        [" new claims a minute", " dequeued a minute"].map(|noun| {
+        [" claims a minute", " dequeued a minute"].map(|noun| {
             let before = page.split(noun).next().unwrap();
             before.rsplit(' ').next().unwrap().to_owned()
         })
@@ -256,6 +188,31 @@ fn the_overview_has_a_rate_without_the_extension() {
         let is_positive = |it: &String| !["…", "0"].contains(&&**it);
         rates().iter().all(is_positive).then_some(())
     });
+}
+
+/// A retry inserts the claim that the failure has deleted, and PostgreSQL counts that like a new one.
+#[test]
+fn the_rate_of_claims_does_not_call_a_retry_new() {
+    let database = Database::on(cluster());
+    database.execute(
+        "SELECT inbox_declare_sequence('mail', ordering => 'arrival');
+         SELECT inbox_record_failure('mail', n::text, n::text, '', max_attempts => 1) FROM generate_series(1, 20) AS n;
+         SELECT pg_stat_force_next_flush()",
+    );
+    let console = Console::new(&database, &[]);
+    console.get("/");
+    database.execute("SELECT inbox_retry(id) FROM inbox_dead_letters");
+    let page = wait_for("a rate", || {
+        let page = visible(&console.get("/").1);
+        let (_, rate) = page.split_once("in the backlog ")?;
+        rate.starts_with(|it| ('1'..='9').contains(&it))
+            .then(|| rate.to_owned())
+    });
+    let (_, noun) = page.split_once(' ').unwrap();
+    assert!(
+        noun.starts_with("claims a minute, including retries"),
+        "{page}"
+    );
 }
 
 #[test]

@@ -1,0 +1,67 @@
+//! The buttons of the actions.
+
+use maud::{Markup, html};
+
+use crate::{
+    actions::{Action, RETRY, TRIAL},
+    layout::grouped,
+};
+
+/// A button that sends its form. A screen reader also says what it is `about`.
+fn styled(class: &str, action: &Action, text: &str, target: &str, about: &str) -> Markup {
+    let label = (!about.is_empty()).then(|| format!("{text} {about}"));
+    html! { button class=(class) name=(action.name) value=(target) aria-label=[label] { (text) } }
+}
+
+/// Only what can be undone looks inviting.
+pub(crate) fn labelled(action: &Action, text: &str, target: &str, about: &str) -> Markup {
+    let class = if action.is_safe() { "safe" } else { "final" };
+    styled(class, action, text, target, about)
+}
+
+pub(crate) fn button(action: &Action, target: &str, about: &str) -> Markup {
+    labelled(action, action.button, target, about)
+}
+
+/// A button for everything that matches the filter in the URL of its form.
+pub(crate) fn button_for_all(action: &Action, number: i64, about: &str) -> Markup {
+    let targets = match action.is_for_instance() {
+        true => action.count(number as usize),
+        false => grouped(number),
+    };
+    labelled(action, &action.applied_to(&targets), "all", about)
+}
+
+/// A retry that may crash a process again.
+pub(crate) fn retry_anyway(targets: &str, target: &str, about: &str) -> Markup {
+    let text = format!("{} anyway", RETRY.applied_to(targets));
+    styled("final", &RETRY, &text, target, about)
+}
+
+/// The failed messages that match the filter in the URL of a form.
+pub(crate) struct Failed {
+    pub(crate) number: i64,
+    /// How many of them have crashed a process.
+    pub(crate) poison: i64,
+}
+
+impl Failed {
+    /// The buttons that retry them. Of many, a few go first, to show whether the cause is gone.
+    pub(crate) fn buttons(&self, about: &str) -> Markup {
+        self.buttons_for(&grouped(self.number), about)
+    }
+
+    /// The same, with other words for `all` of them.
+    pub(crate) fn buttons_for(&self, all: &str, about: &str) -> Markup {
+        let retry = |class, text: &str, target| styled(class, &RETRY, text, target, about);
+        let has_trial = self.number > TRIAL as i64;
+        html! {
+            @if has_trial {
+                (retry(if self.poison > 0 { "plain" } else { "safe" }, &format!("Retry {TRIAL} first"), "first"))
+            }
+            @if self.poison > 0 { (retry_anyway(all, "all", about)) } @else {
+                (retry(if has_trial { "plain" } else { "safe" }, &RETRY.applied_to(all), "all"))
+            }
+        }
+    }
+}
