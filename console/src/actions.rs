@@ -160,9 +160,15 @@ pub(crate) async fn act(
             let gaps = session.query(GAPS, &[&filter.name]).await?;
             gaps.iter().map(|row| row.get(0)).collect()
         }
-        "all" => session.targets(filter, action.statuses, until).await?,
+        "all" => {
+            session
+                .targets(filter, action.statuses, until, false)
+                .await?
+        }
         "first" => {
-            let all = session.targets(filter, action.statuses, until).await?;
+            let all = session
+                .targets(filter, action.statuses, until, true)
+                .await?;
             all.into_iter().take(TRIAL).collect()
         }
         "selected" => {

@@ -54,11 +54,9 @@ impl Failed {
     /// The same, with other words for `all` of them.
     pub(crate) fn buttons_for(&self, all: &str, about: &str) -> Markup {
         let retry = |class, text: &str, target| styled(class, &RETRY, text, target, about);
-        let has_trial = self.number > TRIAL as i64;
+        let has_trial = self.number - self.poison > TRIAL as i64;
         html! {
-            @if has_trial {
-                (retry(if self.poison > 0 { "plain" } else { "safe" }, &format!("Retry {TRIAL} first"), "first"))
-            }
+            @if has_trial { (retry("safe", &format!("Retry {TRIAL} first"), "first")) }
             @if self.poison > 0 { (retry_anyway(all, "all", about)) } @else {
                 (retry(if has_trial { "plain" } else { "safe" }, &RETRY.applied_to(all), "all"))
             }

@@ -104,6 +104,8 @@ fn repair(row: &Row, filter: &Filter, about: &str) -> Markup {
             // A retry does not help a message that its sequence has rejected.
             @if is_dead && row.get("are_rejected") {
                 (button_for_all(&FORCE, number, about))
+            } @else if !is_dead && poison == 0 {
+                (Failed { number, poison }.buttons_for(&format!("{} now", grouped(number)), about))
             } @else {
                 (Failed { number, poison }.buttons(about))
             }

@@ -64,8 +64,7 @@ impl Manager for Connector {
         }
     }
 
-    /// The empty statement finds a broken connection. It also waits for the statements of a request
-    /// that was interrupted, whose warnings the next request must not show.
+    /// The empty statement finds a broken connection. Warnings that nobody has taken must not pile up.
     async fn recycle(&self, connection: &mut Connection, _: &Metrics) -> RecycleResult<Error> {
         connection.client.simple_query("").await?;
         connection.take_warnings();

@@ -5,10 +5,11 @@ async function refresh() {
     main.querySelector(":checked, [open], .question, button:hover, a:hover");
   if (document.hidden || isInUse) return;
   const response = await fetch(location.href).catch(() => null);
-  document.body.classList.toggle("offline", !response);
-  if (!response) return;
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  const newest = page.querySelector("main");
+  const page = new DOMParser().parseFromString(await response?.text() ?? "", "text/html");
+  // A proxy answers with a page of its own if the console is down, or the login has expired.
+  const newest = page.querySelector(".notice + main");
+  document.body.classList.toggle("offline", !newest);
+  if (!newest) return;
   if (newest.innerHTML !== main.innerHTML) main.replaceWith(newest);
 }
 

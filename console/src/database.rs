@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -81,6 +82,20 @@ pub(crate) enum Unavailable {
     Error(Error),
 }
 
+/// The database, as one request uses it.
+#[derive(Clone)]
+pub(crate) struct Console {
+    pub(crate) database: Arc<Database>,
+    /// Who has logged in at the proxy.
+    pub(crate) user: Option<String>,
+}
+
+impl Console {
+    pub(crate) async fn open(&self) -> Result<Session, Unavailable> {
+        self.database.open(self.user.clone()).await
+    }
+}
+
 pub(crate) struct Database {
     pool: Pool<Connector>,
     shows_payloads: bool,
@@ -116,7 +131,7 @@ impl Database {
     }
 
     /// Returns a session for one request.
-    pub(crate) async fn open(&self) -> Result<Session, Unavailable> {
+    pub(crate) async fn open(&self, user: Option<String>) -> Result<Session, Unavailable> {
         let connection = self.pool.get().await.map_err(|error| match error {
             PoolError::Backend(error) => Unavailable::Error(error),
             _ => Unavailable::Busy,
@@ -131,6 +146,7 @@ impl Database {
         }
         Ok(Session {
             connection,
+            user,
             name: row.get(0),
             may_act: row.get(1),
             wants_payloads: self.shows_payloads,
@@ -180,6 +196,8 @@ fn settings(options: &Options, given: &str) -> String {
 
 pub(crate) struct Session {
     connection: Object<Connector>,
+    /// Who has logged in at the proxy.
+    pub(crate) user: Option<String>,
     /// The role and the database.
     pub(crate) name: String,
     /// Whether the role may call the functions for operators.
@@ -300,33 +318,40 @@ impl Session {
     }
 
     /// Returns the newest messages that an instance has processed. `inbox_claims` would also look
-    /// up the claim of each stored message.
+    /// up the claim of each stored message. In 0.6.0, the table has no column `attributes`.
     pub(crate) async fn processed_in(&self, instance: i64) -> Rows {
         let sql = format!(
             "WITH claim AS (
-                 SELECT message_type AS id1, idempotence_id AS id2, created_at AS claimed_at, *
-                 FROM sequential_inbox_idempotence)
+                 SELECT message_type AS id1, idempotence_id AS id2, created_at AS claimed_at, processed_at,
+                     sequence_instance_id, 'sequence' AS kind, to_jsonb(i) -> 'attributes' AS attributes
+                 FROM sequential_inbox_idempotence i)
              {CLAIMED} AND c.sequence_instance_id = $1 ORDER BY time DESC LIMIT 50"
         );
         self.query(&sql, &[&instance]).await
     }
 
     /// Returns all messages of a filter that have one of these states, as targets of an action.
-    /// Those that have changed after a time are left out.
+    /// Those that have changed after a time are left out, and from a trial also poison messages.
     pub(crate) async fn targets(
         &self,
         filter: &Filter,
         statuses: &[&str],
         until: &str,
+        is_trial: bool,
     ) -> Result<Vec<String>, Error> {
         let sql = format!(
             "SELECT concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) {FILTER}
                AND e.status = ANY ($7) AND $8 IN ('', e.status, e.flag)
                AND (extract(epoch FROM m.state_changed_at) <= nullif($9, '')::numeric) IS NOT FALSE
+               AND NOT ($10 AND e.is_poison)
              ORDER BY m.id"
         );
         let rows = self
-            .filtered(&sql, filter, &[&statuses, &filter.status, &until])
+            .filtered(
+                &sql,
+                filter,
+                &[&statuses, &filter.status, &until, &is_trial],
+            )
             .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }

@@ -2,13 +2,11 @@
 
 use std::{
     error::Error as _,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use axum::{
     Form,
-    extract::State,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
@@ -16,9 +14,8 @@ use httpdate::fmt_http_date;
 use maud::{DOCTYPE, Markup, html};
 use tokio_postgres::{Error, Row, error::SqlState};
 
-use crate::database::{Database, Session, Unavailable};
+use crate::database::{Session, Unavailable};
 
-pub(crate) type Console = State<Arc<Database>>;
 pub(crate) type Fields = Form<Vec<(String, String)>>;
 pub(crate) type Page = Result<Markup, Instead>;
 
@@ -111,6 +108,7 @@ pub(crate) fn page(
                     }
                     @if let Some(session) = session {
                         span.session {
+                            @if let Some(user) = &session.user { bdi { (user) } " · " }
                             bdi { (session.name) }
                             @if !session.may_act { " · read-only" }
                         }

@@ -14,6 +14,8 @@ const IDS: usize = crate::database::PAGE;
 #[derive(Serialize)]
 pub(crate) struct Entry<'a> {
     time: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<&'a str>,
     session: &'a str,
     action: &'a str,
     filter: &'a Filter,
@@ -31,6 +33,7 @@ impl<'a> Entry<'a> {
     ) -> Self {
         Self {
             time: &session.date,
+            user: session.user.as_deref(),
             session: &session.name,
             action,
             filter,

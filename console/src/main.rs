@@ -1,6 +1,7 @@
 //! A web page for operators of sequential_inbox. It shows what is stuck and why, and retries it.
 //!
-//! `docs/operating.md` describes it for users. `queries.rs` has the SQL, `actions.rs` what the
+//! `docs/operating.md` and `docs/console.md` describe it for users.
+//! `queries.rs` has the SQL, `actions.rs` what the
 //! buttons do, and the other modules what the browser gets.
 
 #![forbid(unsafe_code)]
@@ -10,6 +11,7 @@ mod buttons;
 mod causes;
 mod connection;
 mod database;
+mod health;
 mod layout;
 mod links;
 mod log;
@@ -19,19 +21,20 @@ mod overview;
 mod pages;
 mod pause;
 mod picture;
+mod protection;
 mod queries;
 mod rates;
+mod relative;
 mod table;
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use axum::{
     Router,
-    extract::{DefaultBodyLimit, Request, State},
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header, uri::Authority},
-    middleware::{Next, from_fn_with_state},
-    response::{IntoResponse, Response},
+    extract::DefaultBodyLimit,
+    http::header,
+    middleware::{from_fn, from_fn_with_state},
     routing::{MethodRouter, get},
     serve::Listener,
 };
@@ -41,22 +44,15 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use tokio::{net::TcpListener, time::timeout};
+use tokio::net::TcpListener;
 
-use crate::{database::Database, layout::Instead, options::Options};
-
-/// What a page may load: its own style sheet and script, and nothing else.
-const SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \
-    connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+use crate::{database::Database, options::Options, protection::protect, relative::relative_urls};
 
 /// The largest form. It has room for all messages that a page can select.
 const FORM: usize = 64 * 1024;
 
 /// How long a browser may take to send the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a request may take. This is longer than any query and action.
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -88,8 +84,13 @@ async fn main() -> anyhow::Result<()> {
             file("text/javascript", include_str!("console.js")),
         )
         .layer(DefaultBodyLimit::max(FORM))
-        .layer(from_fn_with_state(Arc::new(options.host), protect))
-        .with_state(database);
+        .layer(from_fn_with_state(
+            (Arc::new(options), database.clone()),
+            protect,
+        ))
+        .layer(from_fn(relative_urls))
+        // The layers above do not apply to it.
+        .route("/healthz", get(health::health).with_state(database));
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
@@ -101,58 +102,6 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-fn file(content_type: &'static str, content: &'static str) -> MethodRouter<Arc<Database>> {
+fn file(content_type: &'static str, content: &'static str) -> MethodRouter {
     get(async move || ([(header::CONTENT_TYPE, content_type)], content))
-}
-
-/// Refuses requests that another web site has made the browser send.
-async fn protect(
-    State(host): State<Arc<Option<String>>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let mut response = if !is_own_host(request.headers(), host.as_deref()) {
-        let hint = "This host name is unknown. Start the console with --host NAME.";
-        Instead::error(StatusCode::FORBIDDEN, hint).into_response()
-    } else if request.method() == Method::POST && !is_same_origin(request.headers()) {
-        let reason = "Cross-site request refused. Nothing was changed.";
-        Instead::error(StatusCode::FORBIDDEN, reason).into_response()
-    } else {
-        let response = timeout(TIMEOUT, next.run(request)).await;
-        response.unwrap_or_else(|_| {
-            Instead::error(StatusCode::REQUEST_TIMEOUT, "The request timed out.").into_response()
-        })
-    };
-    for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, SECURITY_POLICY),
-        (header::CACHE_CONTROL, "no-store"),
-        (header::REFERRER_POLICY, "same-origin"),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ] {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
-    }
-    response
-}
-
-fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
-    headers.get(name)?.to_str().ok()
-}
-
-/// Another web site can point its own name at this address (DNS rebinding). Then the browser takes
-/// the console for a part of that site. An IP address cannot be used for that.
-fn is_own_host(headers: &HeaderMap, own: Option<&str>) -> bool {
-    let host = text(headers, header::HOST).and_then(|it| it.parse::<Authority>().ok());
-    host.is_some_and(|it| {
-        let name = it.host().trim_matches(['[', ']']);
-        name == "localhost" || own == Some(name) || name.parse::<IpAddr>().is_ok()
-    })
-}
-
-/// Browsers send the origin with each form.
-fn is_same_origin(headers: &HeaderMap) -> bool {
-    let origin = text(headers, header::ORIGIN).and_then(|it| it.split_once("://"));
-    origin.is_some_and(|(_, host)| Some(host) == text(headers, header::HOST))
-        && text(headers, "sec-fetch-site").is_none_or(|site| site == "same-origin")
 }

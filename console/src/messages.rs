@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use axum::{
-    Form,
-    extract::{Path, Query, State},
+    Extension, Form,
+    extract::{Path, Query},
     http::{Method, StatusCode},
     response::Redirect,
 };
@@ -15,10 +15,9 @@ use tokio_postgres::Row;
 use crate::{
     actions::{FORCE, RETRY, SKIP, act},
     buttons::{Failed, button_for_all},
-    database::{Filter, Session},
+    database::{Console, Filter, Session},
     layout::{
-        Console, Fields, Instead, Page, address, cell, grouped, head, name, number, page, plural,
-        time,
+        Fields, Instead, Page, address, cell, grouped, head, name, number, page, plural, time,
     },
     links::link,
     pause::banners,
@@ -176,13 +175,13 @@ pub(crate) struct Start {
 }
 
 pub(crate) async fn list(
-    State(database): Console,
+    Extension(console): Extension<Console>,
     method: Method,
     Query(mut filter): Query<Filter>,
     Query(Start { mut after }): Query<Start>,
     Form(form): Fields,
 ) -> Page {
-    let session = database.open().await?;
+    let session = console.open().await?;
     let notice = act(&session, method, &form, &filter).await?;
     // When an action has emptied a group, the operator wants to see the remaining ones.
     if !notice.is_empty()
@@ -227,12 +226,12 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn message(
-    State(database): Console,
+    Extension(console): Extension<Console>,
     method: Method,
     Path(id): Path<i64>,
     Form(form): Fields,
 ) -> Page {
-    let session = database.open().await?;
+    let session = console.open().await?;
     let notice = act(&session, method, &form, &Filter::default()).await?;
     let messages = session.stored(&[id]).await?;
     let Some(row) = messages.first() else {
@@ -288,7 +287,7 @@ pub(crate) async fn dead_letters(Query(filter): Query<Filter>) -> Redirect {
 /// Deprecated: `POST /dead-letters` of version 0.3.0. It acts instead of redirecting, because a
 /// script may not follow a redirect.
 pub(crate) async fn act_on_dead_letters(
-    console: Console,
+    console: Extension<Console>,
     Query(filter): Query<Filter>,
     form: Fields,
 ) -> Page {
@@ -299,10 +298,10 @@ pub(crate) async fn act_on_dead_letters(
 
 /// Returns the newest error of a message as plain text.
 pub(crate) async fn error(
-    State(database): Console,
+    Extension(console): Extension<Console>,
     Path(id): Path<i64>,
 ) -> Result<String, Instead> {
-    let session = database.open().await?;
+    let session = console.open().await?;
     let sql = "SELECT last_error FROM inbox_messages WHERE id = $1";
     let rows = session.query(sql, &[&id]).await?;
     let error = rows.first().and_then(|row| row.get(0));

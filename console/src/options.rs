@@ -1,5 +1,6 @@
 //! The command line.
 
+use axum::http::HeaderName;
 use clap::Parser;
 
 /// Serves a web page that shows what is stuck in the inbox, and why.
@@ -30,4 +31,9 @@ pub(crate) struct Options {
     /// The host name in the browser, if it is not localhost or an IP address
     #[arg(long, value_name = "NAME")]
     pub(crate) host: Option<String>,
+
+    /// The header in which a proxy with a login names the user, for the log of actions. Requests without
+    /// it are refused
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user_header: Option<HeaderName>,
 }

@@ -1,18 +1,14 @@
 //! The overview: the totals, why messages are stuck, and a row for each consumer.
 
-use axum::{
-    Form,
-    extract::{Query, State},
-    http::Method,
-};
+use axum::{Extension, Form, extract::Query, http::Method};
 use maud::{Markup, html};
 use tokio_postgres::Row;
 
 use crate::{
     actions::act,
     causes::{backlog, causes},
-    database::{Filter, Session},
-    layout::{Console, Fields, Page, address, cell, grouped, head, number, page, time},
+    database::{Console, Filter, Session},
+    layout::{Fields, Page, address, cell, grouped, head, number, page, time},
     links::list,
     pause::{banners, switch},
     queries::{BLOCKED, OWNERS},
@@ -92,16 +88,16 @@ fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
 
 /// The filter only says what a button acts on.
 pub(crate) async fn overview(
-    State(database): Console,
+    Extension(console): Extension<Console>,
     method: Method,
     Query(filter): Query<Filter>,
     Form(form): Fields,
 ) -> Page {
-    let session = database.open().await?;
+    let session = console.open().await?;
     let notice = act(&session, method, &form, &filter).await?;
     let owners = session.query(OWNERS, &[]).await?;
     let blocked = session.query(BLOCKED, &[]).await?;
-    let rates = database.rates(&session).await?;
+    let rates = console.database.rates(&session).await?;
     let content = html! {
         (address("/"))
         h1.unseen { "Overview" }

@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use axum::{
-    Form,
-    extract::{Path, Query, State},
+    Extension, Form,
+    extract::{Path, Query},
     http::{Method, StatusCode},
     response::{IntoResponse, Redirect, Response},
 };
@@ -16,10 +16,9 @@ use tokio_postgres::Row;
 use crate::{
     actions::{CLOSE, FORCE_ALL, RETRY, SKIP_GAP, act, missing_positions},
     buttons::{Failed, button, labelled},
-    database::{Filter, PAGE, pattern},
+    database::{Console, Filter, PAGE, pattern},
     layout::{
-        Console, Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural,
-        time,
+        Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural, time,
     },
     links::link,
     pause::banners,
@@ -60,10 +59,10 @@ pub(crate) struct Search {
 
 /// Finds contexts and messages. If there is only one answer, its page is opened.
 pub(crate) async fn search(
-    State(database): Console,
+    Extension(console): Extension<Console>,
     Query(Search { search, skip }): Query<Search>,
 ) -> Result<Response, Instead> {
-    let session = database.open().await?;
+    let session = console.open().await?;
     let search = search.trim();
     let open = |id: i64| Ok(Redirect::to(&format!("/contexts/{id}")).into_response());
     if let [row] = &session.query(EXACT, &[&search]).await?[..] {
@@ -139,12 +138,12 @@ fn repairs(context: &Row, messages: &[Row]) -> Markup {
 }
 
 pub(crate) async fn context(
-    State(database): Console,
+    Extension(console): Extension<Console>,
     method: Method,
     Path(id): Path<i64>,
     Form(form): Fields,
 ) -> Page {
-    let session = database.open().await?;
+    let session = console.open().await?;
     let filter = Filter {
         context: id,
         ..Filter::default()

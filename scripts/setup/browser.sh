@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
-# Installs what the tests of the console need, if it is missing: Chromium, and axe-core, which checks whether everybody can
-# use a page.
+# Installs what the tests of the console need, if it is missing: Chromium; axe-core, which checks whether everybody can
+# use a page; and nginx, with the tools that give it a certificate and send it requests.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 . scripts/lib/packages.sh
 
+PATH=$PATH:/usr/sbin
+need_command nginx nginx
+need_command openssl openssl
+need_command curl curl
 have chromedriver || need_package Chromium chromium chromium-driver
 if [ ! -f "$target/axe/node_modules/axe-core/axe.min.js" ]; then
     need_npm

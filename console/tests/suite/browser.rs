@@ -85,6 +85,9 @@ impl Browser {
             "--disable-component-update",
             "--disable-sync",
             "--hide-scrollbars",
+            // The host name of the manual's proxy stands for this machine.
+            "--host-resolver-rules=MAP ops.example.com 127.0.0.1",
+            "--no-proxy-server",
         ];
         // Chromium cannot isolate its processes when root starts it.
         if std::fs::metadata("/proc/self").unwrap().uid() == 0 {
@@ -96,8 +99,7 @@ impl Browser {
             session: String::new(),
             _folder: folder,
         };
-        let options =
-            json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": arguments}}}});
+        let options = json!({"capabilities": {"alwaysMatch": {"acceptInsecureCerts": true, "goog:chromeOptions": {"args": arguments}}}});
         let session = browser.call("", options);
         browser.session = format!("/{}", session["sessionId"].as_str().unwrap());
         browser.resize(1200, 800);

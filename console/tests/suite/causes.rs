@@ -15,7 +15,7 @@ fn assert_groups(groups: &[&[&str]]) {
     }
     let console = Console::new(&database, &[]);
     let (_, page) = console.get("/messages?status=dead");
-    let forms = page.split("action=\"").skip(1);
+    let forms = page.split("action=\".").skip(1);
     let forms = forms.map(|it| it.split('"').next().unwrap().replace("&amp;", "&"));
     let forms: Vec<_> = forms.filter(|it| it.contains("error=")).collect();
     assert_eq!(forms.len(), groups.len(), "{forms:#?}");
@@ -174,7 +174,15 @@ fn many_blocking_errors_fold_but_a_poison_message_does_not() {
     let mut expected = vec!["45 dead letters 45 different errors customer · blocks 45 contexts"];
     expected.extend(["1 dead letter x"; 5]);
     expected.push("1 dead letter This message has crashed a process");
-    assert_cards(&Console::new(&database, &[]), &expected);
+    let console = Console::new(&database, &[]);
+    assert_cards(&console, &expected);
+
+    // Although it is the oldest, a trial leaves it out.
+    let (_, page) = console.post("/messages?status=dead", "retry=first");
+    assert!(
+        page.contains("Retried 10 messages.") && page.contains("Retry it anyway"),
+        "{page}"
+    );
 }
 
 #[test]
@@ -224,7 +232,7 @@ fn no_page_invites_to_retry_a_poison_message() {
         "/",
         "/messages?status=dead",
         "/contexts?search=c",
-        "/messages/1",
+        "/messages/2",
     ] {
         browser.open(&console.url(path));
         assert!(browser.text().contains("has crashed a process"), "{path}");
@@ -251,7 +259,7 @@ fn no_page_invites_to_retry_a_poison_message() {
             "payload, connect with a role that has operator access.",
         ),
     ] {
-        let page = visible(&Console::connect(dsn, options).get("/messages/1").1);
+        let page = visible(&Console::connect(dsn, options).get("/messages/2").1);
         assert!(page.contains(text), "{text}: {page}");
     }
 

@@ -78,7 +78,7 @@ fn long_errors_are_shortened() {
         assert!(page.len() < 200_000, "{path}: {} bytes", page.len());
     }
     let (_, page) = console.get("/messages/2");
-    assert!(page.contains("href=\"/messages/2/error\""), "{page}");
+    assert!(page.contains("href=\"../messages/2/error\""), "{page}");
     let (_, error) = console.get("/messages/2/error");
     assert!(error.len() == 800_003 && error.ends_with("end"));
 }

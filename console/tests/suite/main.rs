@@ -10,6 +10,7 @@ mod limits;
 mod outage;
 mod pause;
 mod protocol;
+mod proxy;
 mod source;
 
 use std::{
@@ -259,7 +260,7 @@ fn one_search_finds_everything() {
 /// Returns the address of a link.
 fn link(page: &str, text: &str) -> Option<String> {
     let before = page.split(&format!("\">{text}</a>")).next()?;
-    let href = before.rsplit("href=\"").next()?;
+    let href = before.rsplit("href=\".").next()?;
     (before.len() < page.len()).then(|| href.replace("&amp;", "&"))
 }
 
@@ -270,7 +271,7 @@ fn each_number_of_the_overview_leads_to_its_list() {
     let (_, page) = console.get("/");
     let mut links = 0;
     for cell in page.split("<td class=\"right ").skip(1) {
-        let Some((_, link)) = cell.split("</td>").next().unwrap().split_once("href=\"") else {
+        let Some((_, link)) = cell.split("</td>").next().unwrap().split_once("href=\".") else {
             continue;
         };
         let (path, number) = link.trim_end_matches("</a>").split_once("\">").unwrap();

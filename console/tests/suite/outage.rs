@@ -34,7 +34,7 @@ fn the_repair_takes_at_most_ten_clicks() {
     browser.wait_for("payments has been paused");
     let poison: i64 =
         database.value("SELECT id FROM inbox_messages WHERE idempotence_id = 'charge-0'");
-    for (scheme, width, height) in [("dark", 390, 1700), ("light", 1100, 850)] {
+    for (scheme, width, height) in [("dark", 390, 1700), ("light", 1100, 870)] {
         browser.prefer(scheme);
         browser.resize(width, height);
         for (name, path) in [
@@ -96,7 +96,7 @@ fn a_skipped_position_is_never_shown_as_processed() {
     );
     let console = Console::new(&database, &[]);
     let page = |id: i64| visible(&console.get(&format!("/contexts/{id}")).1);
-    for id in [1, 2] {
+    for id in [1, 3] {
         assert!(
             page(id).contains("Skip position 2 for good"),
             "{}",
@@ -109,11 +109,11 @@ fn a_skipped_position_is_never_shown_as_processed() {
         let line = "1 ✓ processed 2 ↷ skipped 3 ✓ processed 4 ↷ skipped 5 ▶ ready";
         assert!(page(id).contains(line), "{}", page(id));
     }
-    assert!(page(2).contains("e 4 ends ↷ skipped"), "{}", page(2));
+    assert!(page(3).contains("e 4 ends ↷ skipped"), "{}", page(3));
     // Older versions kept no trace of a gap.
     database.execute("UPDATE sequence_instance SET skipped_positions = '{}'");
     let line = "1–3 ? processed or skipped 4 ↷ skipped";
-    assert!(page(2).contains(line), "{}", page(2));
+    assert!(page(3).contains(line), "{}", page(3));
 }
 
 #[test]

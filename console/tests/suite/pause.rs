@@ -4,6 +4,42 @@ use inbox_test_support::{Database, inbox::Session};
 
 use crate::{Console, cluster, visible};
 
+/// Each request gets the same connection, which must not keep the warning for the next operator.
+fn warns_of_an_unknown_name(database: &Database) {
+    database.execute(&format!(
+        "SELECT inbox_claim('payments', '1'); ALTER DATABASE {} SET client_min_messages = error",
+        database.name()
+    ));
+    let console = Console::new(database, &[]);
+    let (_, page) = console.post("/?name=%3Cb%3Epaymnts", "pause=consumer");
+    for text in [
+        "Warning: consumer &quot;&lt;b&gt;paymnts&quot; is not known.",
+        "If the name is wrong",
+        "Paused &lt;b&gt;paymnts.",
+    ] {
+        assert!(page.contains(text), "{text}: {page}");
+    }
+    let (_, page) = console.post("/?name=payments", "pause=consumer");
+    assert!(
+        page.contains("Paused payments.") && !page.contains("Warning"),
+        "{page}"
+    );
+}
+
+#[test]
+fn a_pause_shows_the_warning_of_inbox_sql() {
+    warns_of_an_unknown_name(&Database::on(cluster()));
+}
+
+#[test]
+fn a_pause_shows_the_warning_of_the_extension() {
+    let database = Database::on(cluster());
+    database.execute(
+        "DROP SCHEMA public CASCADE; CREATE SCHEMA public; CREATE EXTENSION sequential_inbox",
+    );
+    warns_of_an_unknown_name(&database);
+}
+
 #[test]
 fn the_backlog_leaves_out_what_a_pause_holds() {
     let database = Database::on(cluster());
