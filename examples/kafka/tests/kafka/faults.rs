@@ -53,8 +53,19 @@ fn end_sessions(world: &mut World) {
     world.end_sessions("instance%");
 }
 
-/// As in a failover, the sessions that begin meanwhile stay read-only.
-fn read_only(world: &mut World) {
+pub fn read_only(world: &mut World) {
+    match world.example {
+        Example::Rust => read_only_until(world, "the batch will be repeated", 3),
+        // Spring's default error handler gives up after the tenth attempt.
+        Example::Spring | Example::Mixed(..) => {
+            read_only_until(world, "will be repeated after attempt 11", 1);
+        }
+    }
+}
+
+/// It lasts until an instance has logged the line so often. As in a failover, the sessions that begin meanwhile stay
+/// read-only.
+pub fn read_only_until(world: &mut World, line: &str, times: usize) {
     let alter = format!(
         "ALTER DATABASE {} SET default_transaction_read_only",
         world.database.name()
@@ -62,16 +73,7 @@ fn read_only(world: &mut World) {
     world.execute(&format!("{alter} = on"));
     world.end_sessions("instance%");
     world.send(WAVE);
-    // Spring's default error handler gives up after the tenth attempt.
-    let (line, times) = match world.example {
-        Example::Rust => ("the batch will be repeated", 3),
-        Example::Spring => ("will be repeated after attempt 11", 1),
-    };
-    world.wait(line, |world| {
-        let mut logs = world.instances.iter().map(|it| it.log());
-        logs.any(|it| it.matches(line).count() >= times)
-            .then_some(())
-    });
+    world.wait_for_log(line, times);
     world.execute(&format!("{alter} = off"));
 }
 

@@ -1,7 +1,7 @@
 //! A running copy of an example.
 
 use std::{
-    fs,
+    fs::{self, File},
     process::{Child, Command, ExitStatus},
     thread,
 };
@@ -18,6 +18,8 @@ use throwaway_broker::kafka::{Boot, SMALL_JVM};
 pub enum Example {
     Rust,
     Spring,
+    /// `tests/broker/spring/Mixed.java`, with these arguments.
+    Mixed(Boot, &'static [&'static str]),
 }
 
 /// Where an instance connects. The topic and the group are named after the database.
@@ -35,8 +37,23 @@ impl Example {
     pub fn members(self) -> usize {
         match self {
             Self::Rust => 1,
-            Self::Spring => 3,
+            Self::Spring | Self::Mixed(..) => 3,
         }
+    }
+
+    fn spring_command(self) -> Command {
+        let Self::Mixed(boot, arguments) = self else {
+            return Boot::Four.command(&SMALL_JVM, "shop.Shop").unwrap();
+        };
+        let mut command = boot.command(&SMALL_JVM, "mixed.Mixed").unwrap();
+        command
+            .arg("--spring.flyway.enabled=false")
+            // Hibernate would not survive the loss of its session while it starts.
+            .arg("--spring.jpa.database-platform=org.hibernate.dialect.PostgreSQLDialect")
+            .arg("--spring.jpa.properties.hibernate.boot.allow_jdbc_metadata_access=false")
+            .arg("--spring.kafka.listener.concurrency=3")
+            .args(arguments);
+        command
     }
 
     fn command(self, name: &str, addresses: &Addresses) -> Command {
@@ -58,8 +75,8 @@ impl Example {
                     .env("DATABASE", format!("{url}&application_name={name}"))
                     .env("BROKERS", brokers);
             }
-            Self::Spring => {
-                command = Boot::Four.command(&SMALL_JVM, "shop.Shop").unwrap();
+            Self::Spring | Self::Mixed(..) => {
+                command = self.spring_command();
                 command
                     .arg(format!(
                         "--spring.datasource.url=jdbc:{url}&ApplicationName={name}"
@@ -108,6 +125,11 @@ impl Instance {
             "{} has ended",
             self.name
         );
+    }
+
+    /// The file stays readable after the instance is dropped.
+    pub fn open_log(&self) -> File {
+        self.log.reopen().unwrap()
     }
 
     pub fn log(&self) -> String {

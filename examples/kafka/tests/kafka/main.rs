@@ -5,6 +5,8 @@
 
 mod faults;
 mod instance;
+mod mix;
+mod report;
 mod topic;
 mod world;
 

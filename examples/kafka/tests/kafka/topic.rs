@@ -6,6 +6,7 @@ use rdkafka::{
     ClientConfig, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
     consumer::{BaseConsumer, Consumer},
+    error::KafkaResult,
     message::{Header, OwnedHeaders},
     producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer},
 };
@@ -103,6 +104,27 @@ impl Topic {
                     .filter_map(|it| it.offset().to_raw());
                 offsets.map(|it| it.max(0)).sum::<i64>() == self.records
             })
+    }
+
+    /// Describes how many records were sent, and how far the group has got in each partition.
+    pub fn offsets(&self) -> KafkaResult<String> {
+        let mut partitions = TopicPartitionList::new();
+        partitions.add_partition_range(&self.name, 0, PARTITIONS - 1);
+        let mut lines = vec![format!("{} records were sent", self.records)];
+        for it in self
+            .observer
+            .committed_offsets(partitions, MOMENT)?
+            .elements()
+        {
+            let (partition, committed) = (it.partition(), it.offset());
+            let (_, end) = self
+                .observer
+                .fetch_watermarks(&self.name, partition, MOMENT)?;
+            lines.push(format!(
+                "partition {partition}: committed {committed:?}, end {end}"
+            ));
+        }
+        Ok(lines.join("\n"))
     }
 
     /// Returns the group's state and the client ids of its members.

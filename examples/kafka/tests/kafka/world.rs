@@ -1,6 +1,7 @@
 //! A database, a topic, and the instances of one example.
 
 use std::{
+    fs::File,
     thread,
     time::{Duration, Instant},
 };
@@ -11,15 +12,14 @@ use throwaway_cluster::Cluster;
 
 use crate::{
     instance::{Addresses, Example, Instance},
+    report,
     topic::{BROKER, PATIENCE, Topic},
 };
 
 const MIGRATION: &str =
     include_str!("../../../spring/src/main/resources/db/migration/V2__orders.sql");
 const PRODUCTS: usize = 500;
-const STOCK: i64 = 1000;
-/// Each of the 12 partitions gets some.
-const ORDERS: usize = 60;
+const STOCK: i64 = 1_000_000;
 
 /// Shortens backoffs, and the leases of processes that are gone, without waiting for a lock.
 const PASS_TIME: &str = "
@@ -29,24 +29,52 @@ const PASS_TIME: &str = "
         SELECT id FROM inbox.sequenced_message
         WHERE next_attempt_at > now() AND (leased_until > now()) IS NOT TRUE FOR UPDATE SKIP LOCKED)";
 
+/// The two ways to install the inbox.
+pub const EXTENSION: &str = "CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox";
+pub const INBOX_SQL: &str = concat!(
+    "SET LOCAL inbox_install.schema = 'inbox';",
+    include_str!("../../../../client/inbox.sql")
+);
+
 pub struct World {
     pub example: Example,
     pub instances: Vec<Instance>,
     pub topic: Topic,
     pub observer: Client,
     pub database: Database,
-    addresses: Addresses,
-    started: usize,
+    /// The name and the log of each instance that was ever started.
+    pub logs: Vec<(String, File)>,
+    /// How many keys `send` uses. Each of the 12 partitions must get some.
+    pub orders: usize,
     /// How many different messages `send` has sent.
-    sent: usize,
+    pub sent: usize,
+    addresses: Addresses,
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("{}", report::of(self));
+        }
+    }
 }
 
 impl World {
-    /// Spring installs inbox.sql with Flyway, so it must be started. The Rust example gets the extension.
+    /// Spring installs inbox.sql with Flyway, so it must be started. The others get the extension.
     pub fn start(cluster: &Cluster, example: Example, instances: usize) -> Self {
+        let edition = (example != Example::Spring).then_some(EXTENSION);
+        Self::with(cluster, edition, example, instances)
+    }
+
+    pub fn with(
+        cluster: &Cluster,
+        edition: Option<&str>,
+        example: Example,
+        instances: usize,
+    ) -> Self {
         let database = Database::bare_on(cluster);
-        if example == Example::Rust {
-            database.execute("CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox");
+        if let Some(install) = edition {
+            database.execute(install);
             database.execute(MIGRATION);
         }
         let mut world = Self {
@@ -60,7 +88,8 @@ impl World {
                 database: database.name().to_owned(),
             },
             database,
-            started: 0,
+            logs: Vec::new(),
+            orders: 60,
             sent: 0,
         };
         if instances > 0 {
@@ -74,10 +103,11 @@ impl World {
     }
 
     pub fn start_instance(&mut self) {
-        self.started += 1;
-        let name = format!("instance{}", self.started);
-        self.instances
-            .push(Instance::start(self.example, name, &self.addresses));
+        // No name is the start of another one.
+        let name = format!("instance{:04}", self.logs.len() + 1);
+        let instance = Instance::start(self.example, name.clone(), &self.addresses);
+        self.logs.push((name, instance.open_log()));
+        self.instances.push(instance);
     }
 
     pub fn execute(&mut self, sql: &str) {
@@ -108,6 +138,15 @@ impl World {
                 |id: &String| world.instances.iter().any(|it| id.starts_with(&it.name));
             let is_complete = members.len() == world.instances.len() * world.example.members();
             (state == "Stable" && is_complete && members.iter().all(is_running)).then_some(())
+        });
+    }
+
+    /// Waits until one running instance has logged the line so often.
+    pub fn wait_for_log(&mut self, line: &str, times: usize) {
+        self.wait(line, |world| {
+            let mut logs = world.instances.iter().map(Instance::log);
+            logs.any(|it| it.matches(line).count() >= times)
+                .then_some(())
         });
     }
 
@@ -148,8 +187,8 @@ impl World {
 
     /// The id ends with the message's place in its order. A producer only compresses what gets smaller, hence the padding.
     fn send_message(&mut self, number: usize) {
-        let order = format!("order-{}", number % ORDERS);
-        let id = format!("{order}/{}", number / ORDERS + 1);
+        let order = format!("order-{}", number % self.orders);
+        let id = format!("{order}/{}", number / self.orders + 1);
         let payload = format!("{{\"sku\": {:300}}}", number * number % 499 + 1);
         self.topic
             .send(Some(order.as_bytes()), Some(&id), Some(&payload));
@@ -157,9 +196,18 @@ impl World {
 
     /// Waits until Kafka has nothing more to deliver, and the inbox nothing to retry.
     pub fn settle(&mut self) {
+        self.settle_with(PASS_TIME);
+    }
+
+    /// The same, but it leaves the inbox alone. Touching a message could free one that is stuck.
+    pub fn settle_unaided(&mut self) {
+        self.settle_with("");
+    }
+
+    fn settle_with(&mut self, sql: &str) {
         self.topic.flush();
         self.wait("all records to be processed", |world| {
-            world.execute(PASS_TIME);
+            world.execute(sql);
             let left =
                 "SELECT count(*) FROM inbox.inbox_messages WHERE status NOT IN ('waiting', 'dead')";
             (world.topic.is_acknowledged() && world.value::<i64>(left) == 0).then_some(())
