@@ -15,5 +15,6 @@ need_command nats-server nats-server
 need_command pgbouncer pgbouncer
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
+scripts/sdk/spring.sh build >/dev/null
 build_java
 exec cargo test "${other_crates[@]}" --test conformance -- "$@"

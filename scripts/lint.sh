@@ -32,6 +32,7 @@ scripts)
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
     scripts/sdk/python.sh lint
     build_java
+    scripts/sdk/spring.sh lint
     scripts/sdk/node.sh lint
     oxlint examples console tests
     ;;

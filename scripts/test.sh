@@ -78,6 +78,7 @@ other_checks() {
     suite "examples" scripts/examples.sh
     suite "package for Python" scripts/sdk/python.sh test
     suite "package for Node" scripts/sdk/node.sh test
+    suite "package for Spring" scripts/sdk/spring.sh test
     suite "programs for older versions" scripts/check/programs.sh
     scripts/assemble.sh sql/standalone/installer.sql >"$logs/inbox.sql"
     run "make inbox.sql has nothing to do" diff "$logs/inbox.sql" client/inbox.sql
@@ -109,7 +110,8 @@ else
     trap 'kill 0' INT
     {
         run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh
-        run "Kafka and Spring" scripts/setup/kafka.sh
+        run "Kafka" scripts/setup/kafka.sh
+        run "Spring" scripts/sdk/spring.sh build
         run "Chromium" scripts/setup/browser.sh
         run "migration tools" scripts/setup/migration-tools.sh
         run "cargo-pgrx" install_cargo_pgrx
