@@ -193,6 +193,7 @@ fn settings() -> Result<ClientConfig, HandlerError> {
 
 #[tokio::main]
 async fn main() -> Result<(), HandlerError> {
+    tracing_subscriber::fmt::init(); // The client logs each failure, without the payload.
     let stop = CancellationToken::new();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let (mut signal, stop) = (signal(kind)?, stop.clone());
