@@ -242,8 +242,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_pack(integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_stream_retention(text, text[], interval)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_longest_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_retention()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_longest_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text)']),
@@ -1737,30 +1737,33 @@ LANGUAGE sql IMMUTABLE RETURN CASE
     THEN retention
 END;
 
--- Returns the retention of the ring, and the stream that asks for it, or NULL if claim_retention does. The indexes can
--- answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statement.
+-- The indexes can answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statements.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    longest interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN greatest(
+        longest,
+        (SELECT max(@extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention))
+         FROM @extschema@.sequence_type s WHERE s.name >= ''),
+        (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
+END $$;
+
+-- Returns that retention and the stream that asks for it, which is NULL if claim_retention does.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    minimum interval := @extschema@._inbox_read_setting('claim_retention');
+    longest interval := @extschema@._inbox_ring_retention();
 BEGIN
-    SELECT a.retention, a.name INTO retention, stream
-    FROM (
-        SELECT s.name, @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention)
-        FROM @extschema@.sequence_type s WHERE s.name >= ''
-        UNION ALL
-        SELECT f.sequence_name, f.retention FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''
-    ) AS a (name, retention)
-    WHERE a.retention > minimum
-    ORDER BY a.retention DESC, a.name LIMIT 1;
-    retention := coalesce(retention, minimum);
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
-LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN (@extschema@._inbox_longest_retention()).retention;
+    retention := longest;
+    IF longest > @extschema@._inbox_read_setting('claim_retention')::interval THEN
+        stream := coalesce(
+            (SELECT min(s.name) FROM @extschema@.sequence_type s
+             WHERE @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention) = longest),
+            (SELECT min(f.sequence_name) FROM @extschema@.sequence_former_type f WHERE f.retention = longest));
+    END IF;
 END $$;
 -- Claims of plain consumers and streams, in a ring of three tables.
 --
