@@ -2,6 +2,8 @@
 //!
 //! It runs one round. With `KAFKA_MINUTES=30`, it runs rounds for that long, half of the time in each edition.
 
+mod listeners;
+
 use std::{
     env, thread,
     time::{Duration, Instant},
