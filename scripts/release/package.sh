@@ -1,6 +1,13 @@
 #!/usr/bin/env bash
-# Makes the Debian package for Postgres PG with debhelper, in target/package/. The files in packaging/debian/ are the same
-# for all versions. This script adds the version.
+# Makes Debian packages with debhelper, in target/package/.
+#
+#     scripts/release/package.sh               both
+#     scripts/release/package.sh extension     the extension for Postgres PG
+#     scripts/release/package.sh console       the console
+#     scripts/release/package.sh console dev   with a debug build, to try a change of the packaging
+#
+# packaging/debian/ describes the extension's package, and packaging/console/ what differs for the console's. They are the
+# same for all versions. This script adds the version.
 #
 # DEBFULLNAME and DEBEMAIL name the maintainer. The default is an address that does not exist.
 
@@ -8,53 +15,88 @@
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
-load_setup
 
-[ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] ||
-    fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $pg_bindir"
-need_command dpkg-buildpackage dpkg-dev
-need_command dh debhelper
-
-name=postgresql-$PG-sequential-inbox
+profile=${2:-release}
 version=$(debian_version)
-staging=$packages/deb-$PG
-build=$staging/build
-rm -rf "$staging" "$packages/$name"_*.deb
-mkdir -p "$build/doc/docs"
-
-scripts/install-extension.sh release "$build"
-
-heading "packaging $name $version"
-cp -R packaging/debian "$build/debian"
-for file in install docs lintian-overrides; do
-    mv "$build/debian/$file" "$build/debian/$name.$file"
-done
 maintainer="${DEBFULLNAME:-The sequential_inbox authors} <${DEBEMAIL:-authors@sequential-inbox.invalid}>"
-control=$(<"$build/debian/control.in")
-control=${control//@PG@/"$PG"}
-printf '%s\n' "${control//@MAINTAINER@/"$maintainer"}" >"$build/debian/control"
-rm "$build/debian/control.in"
 
-# The date of the commit makes builds reproducible.
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
-export SOURCE_DATE_EPOCH
-cat >"$build/debian/changelog" <<END
+# The date of the commit makes packages reproducible. Cargo does not get it, or each commit would recompile its C code.
+epoch=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+
+# begin NAME: starts a package. Its files go into $build/usr.
+begin() {
+    need_command dpkg-buildpackage dpkg-dev
+    need_command dh debhelper
+    name=$1
+    staging=$packages/deb-$name
+    build=$staging/build
+    rm -rf "$staging" "$packages/$name"_*.deb
+    mkdir -p "$build/doc/docs"
+    cp -R packaging/debian "$build/debian"
+}
+
+# finish CRATE: adds the documentation and the licences of what this crate contains, and makes the package.
+finish() {
+    heading "packaging $name $version"
+    local file control
+    for file in install docs lintian-overrides default service; do
+        [ ! -f "$build/debian/$file" ] || mv "$build/debian/$file" "$build/debian/$name.$file"
+    done
+    control=$(<"$build/debian/control.in")
+    control=${control//@PG@/"$PG"}
+    printf '%s\n' "${control//@MAINTAINER@/"$maintainer"}" >"$build/debian/control"
+    rm "$build/debian/control.in"
+    cat >"$build/debian/changelog" <<END
 sequential-inbox ($version) unstable; urgency=medium
 
   * Release $(project_version). The project's changelog lists the changes.
 
- -- $maintainer  $(date --utc --date="@$SOURCE_DATE_EPOCH" --rfc-email)
+ -- $maintainer  $(date --utc --date="@$epoch" --rfc-email)
 END
 
-cp README.md CONTRIBUTING.md "$build/doc/"
-cp docs/*.md "$build/doc/docs/"
-cp CHANGELOG.md "$build/"
-cargo metadata --format-version 1 --no-default-features --features "$feature" \
-    --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
-    scripts/release/third-party-licences.py "$extension" >"$build/doc/third-party-licences.txt"
+    cp README.md CONTRIBUTING.md "$build/doc/"
+    cp docs/*.md "$build/doc/docs/"
+    cp CHANGELOG.md "$build/"
+    cargo metadata --format-version 1 --no-default-features --features "$feature" \
+        --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
+        scripts/release/third-party-licences.py "$1" >"$build/doc/third-party-licences.txt"
 
-# There is no package for debugging information, because the release profile has none. Build dependencies are not checked,
-# because Debian does not know this cargo.
-(cd "$build" && DEB_BUILD_OPTIONS=noautodbgsym dpkg-buildpackage --build=binary --no-sign --no-check-builddeps)
-mv "$staging/$name"_*.deb "$packages/"
-say "$packages/$(basename "$packages/$name"_*.deb)"
+    # There is no package for debugging information, because the release profile has none. Build dependencies are not
+    # checked, because Debian does not know this cargo.
+    (cd "$build" && SOURCE_DATE_EPOCH=$epoch DEB_BUILD_OPTIONS=noautodbgsym \
+        dpkg-buildpackage --build=binary --no-sign --no-check-builddeps)
+    mv "$staging/$name"_*.deb "$packages/"
+    say "$packages/$(basename "$packages/$name"_*.deb)"
+}
+
+package_extension() {
+    load_setup
+    [ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] ||
+        fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $pg_bindir"
+    begin "postgresql-$PG-sequential-inbox"
+    scripts/install-extension.sh "$profile" "$build"
+    finish "$extension"
+}
+
+package_console() {
+    need_command help2man help2man
+    begin sequential-inbox-console
+    cp packaging/console/* "$build/debian/"
+    heading "building the console ($profile)"
+    cargo build --profile "$profile" "${other_crates[@]}" --bin "$name"
+    install -D "$target/${profile/#dev/debug}/$name" "$build/usr/bin/$name"
+    mkdir -p "$build/usr/share/man/man1"
+    SOURCE_DATE_EPOCH=$epoch help2man --no-info --name="show and repair what is stuck in an inbox" \
+        --output="$build/usr/share/man/man1/$name.1" "$build/usr/bin/$name"
+    finish "$name"
+}
+
+case ${1:-both} in
+extension) package_extension ;;
+console) package_console ;;
+both)
+    package_extension
+    package_console
+    ;;
+*) fail "expected extension or console, not '$1'" ;;
+esac
