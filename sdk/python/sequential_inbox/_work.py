@@ -70,10 +70,17 @@ class Work:
     async def work_on(self, message: Message, stop: Event) -> None:
         try:
             if stop.is_set():
-                await self.consumer._postpone(envelope(message), timedelta(0))  # another process need not wait for the lease
+                await self.give_back(message)
             else:
                 await self.process(message)
         except SystemExit:
             pass  # the handler has raised it, and its failure is recorded
         except Exception as error:
             self.consumer._log(message, error, "it comes back after its lease")
+
+    async def give_back(self, message: Message) -> None:
+        """Another process then need not wait for the lease (W26)."""
+        try:
+            await self.consumer._postpone(envelope(message), timedelta(0))
+        except Exception:  # the connection of an idle worker may have died long ago, and is replaced now
+            await self.consumer._postpone(envelope(message), timedelta(0))

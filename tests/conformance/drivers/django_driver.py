@@ -4,6 +4,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+import django
 from django.conf import settings
 from django.db import connection, transaction
 from sequential_inbox.django import Consumer
@@ -29,4 +30,5 @@ class DjangoDriver(BlockingDriver):
 
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}})
+django.setup()
 DjangoDriver().run()
