@@ -353,6 +353,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_of_line(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_neighbours(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_later_retry(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sort_dead_letters(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rejoin_line(sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
@@ -373,6 +377,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_have_line(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_of_type(sequence_type, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_blocker(sequence_type, bigint, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_follow_stored(sequence_type, bigint, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_releasable(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_are_complete(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_wait_for(sequence_type, bigint, text[])']),
@@ -389,6 +394,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_has_positions(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_line(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_follows_stored(sequence_type, sequence_instance, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ended_reason(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_decide(sequence_type, sequence_instance, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
@@ -397,6 +404,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_is_complete(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_waits_for(bigint, text[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_skip_may_release(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reject_waiting(sequence_type, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
@@ -417,6 +425,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_was_cut_off(sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_close_instances(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
@@ -427,9 +436,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_settle(sequence_type, bigint, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue_all(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_requeue(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)']),
@@ -458,6 +468,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_releasable(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_follows_stored(sequence_type, sequence_instance, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_waits_for(bigint)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_of_gap(sequence_type, sequence_instance)']),
@@ -522,9 +533,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'rval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], text[], bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_due_messages(text, text[], text[], text[], text[], bigint, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
@@ -575,6 +589,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -597,6 +612,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
         NULL),
+    ('any', 'SELECT', '{_inbox_retries_by_time, _inbox_incoming_by_type}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -776,6 +792,8 @@ END;
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
+--     A public function therefore declares them again with the default collation, or names that in each call.
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
 --     rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
@@ -998,12 +1016,21 @@ CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_line
     ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
--- The next three belong to the views _inbox_due, _inbox_retries and _inbox_incoming.
-CREATE INDEX IF NOT EXISTS sequenced_message_queue ON @extschema@.sequenced_message (
-    message_type, (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
-    coalesce(leased_until, next_attempt_at), id) WHERE next_attempt_at IS NOT NULL;
-CREATE INDEX IF NOT EXISTS sequenced_message_retries ON @extschema@.sequenced_message (sequence_instance_id, position)
-    WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+-- The next five belong to the views at the top of ordering/lines.sql.
+CREATE INDEX IF NOT EXISTS sequenced_message_queues ON @extschema@.sequenced_message (
+    coalesce(invalid ->> 'consumer', message_type), (sequence_instance_id IS NULL),
+    (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
+    coalesce(leased_until, next_attempt_at), id)
+    WITH (fillfactor = 100)     -- a queue only grows at its end
+    WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_order
+    ON @extschema@.sequenced_message (sequence_instance_id, position, id)
+        WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_time
+    ON @extschema@.sequenced_message (sequence_instance_id, next_attempt_at)
+        WHERE (state <> 'FAILED' OR next_attempt_at IS NULL) IS FALSE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming_type
+    ON @extschema@.sequenced_message (message_type, sequence_instance_id) WHERE (state <> 'INCOMING') IS FALSE;
 CREATE INDEX IF NOT EXISTS sequenced_message_incoming
     ON @extschema@.sequenced_message (sequence_instance_id, coalesce(arrival_id, id))
         WHERE (state = 'INCOMING') IS TRUE;
@@ -1020,6 +1047,8 @@ DROP INDEX IF EXISTS @extschema@.sequenced_message_ended;     -- of 0.6.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
+DROP INDEX IF EXISTS @extschema@.sequenced_message_queue;     -- of 0.6.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_retries;
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
 COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
@@ -1068,8 +1097,10 @@ COMMENT ON INDEX @extschema@.sequenced_message_expiry IS
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message: the even numbers';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
-COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';
-COMMENT ON INDEX @extschema@.sequenced_message_retries IS 'the retries of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_queues IS 'what can be handed out, by its due time';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_order IS 'the retries of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_time IS 'the retries of an instance, by their due time';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming_type IS 'finds the instances with messages without a place';
 COMMENT ON INDEX @extschema@.sequenced_message_incoming IS 'messages without a place';
 -- Checks of arguments.
 
@@ -3756,6 +3787,10 @@ BEGIN
     END IF;
 END $$;
 
+-- Whether an instance has ended before it was complete. It then rejects messages whose predecessors are missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_cut_off(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT (instance).state = 'EXPIRED' OR (instance).closed_by_operator $$;
+
 -- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
@@ -3804,23 +3839,25 @@ LANGUAGE sql IMMUTABLE AS $$ SELECT state = 'FAILED' AND next_attempt_at IS NULL
 
 -- What can be handed out or decided, in one queue for each state and one for leases. A lease moves the due time. READY
 -- and INCOMING messages are due whatever the clock says, so their time only orders them. A READY message behind the
--- head has no next_attempt_at and is not here, except for a former head that was overtaken.
+-- head has no next_attempt_at and is not here, although a former head may be.
+--
+-- Each type has its own queues, apart from those of a plain consumer with the same name. An invalid message can have
+-- any type, so it is queued under the name of its consumer. Thus no consumer meets the messages of another.
 CREATE OR REPLACE VIEW @extschema@._inbox_due AS
 SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next_attempt_at,
     CASE WHEN m.leased_until IS NOT NULL OR m.leased_alone THEN 'LEASED' ELSE m.state END AS queue,
-    coalesce(m.leased_until, m.next_attempt_at) AS due_at
+    coalesce(m.leased_until, m.next_attempt_at) AS due_at,
+    coalesce(m.invalid ->> 'consumer', m.message_type) AS queued_under,
+    m.sequence_instance_id IS NULL AS is_plain
 FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
 
--- Returns the message types that due messages of these sequences and plain consumers can have.
+-- Returns the names under which the messages of these sequences and plain consumers are queued.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT unnest(consumers)
-        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-              AND (m.next_attempt_at IS NULL) < true);
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers));
 END $$;
 
 -- With IS TRUE, the next two conditions only match their own indexes.
@@ -3832,6 +3869,15 @@ CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
 SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
 FROM @extschema@.sequenced_message m
 WHERE (m.state = 'INCOMING') IS TRUE;
+
+-- The same rows, for searches by other keys. With IS FALSE, they only match their own indexes, too.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries_by_time AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'FAILED' OR m.next_attempt_at IS NULL) IS FALSE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming_by_type AS
+SELECT m.message_type, m.sequence_instance_id AS instance FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'INCOMING') IS FALSE;
 
 -- A poll writes its lease only into the READY messages and the last message of a run. This view has the last ones,
 -- whose leases also cover the WAITING messages before them.
@@ -3905,8 +3951,13 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    since timestamptz := least(clock_timestamp(), due_since);
+    since        timestamptz := least(clock_timestamp(), due_since);
+    former_heads bigint[];
 BEGIN
+    IF NOT are_heads THEN
+        former_heads := ARRAY(
+            SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id));
+    END IF;
     UPDATE @extschema@.sequenced_message m SET
         state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
         next_attempt_at = CASE WHEN are_heads THEN since END,
@@ -3917,6 +3968,10 @@ BEGIN
     WHERE m.id = ANY (messages);
     IF NOT are_heads THEN
         PERFORM @extschema@._inbox_promote_heads(instances);
+        -- Each poll would read those that were overtaken.
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL
+        WHERE m.id = ANY (former_heads)
+          AND m.id <> (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = m.sequence_instance_id);
     END IF;
     PERFORM @extschema@._inbox_notify(instances);
 END $$;
@@ -4112,13 +4167,13 @@ BEGIN
     END IF;
     -- With on_failure => 'skip', a failure that nothing will retry does not block either.
     RETURN passed || ARRAY(
-        SELECT m.message_type
-        FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        SELECT m.message_type FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-          AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)
-          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) AND NOT m.rejected
+              AND m.message_type = ANY (types)) IS TRUE
+          AND (     -- this is checked first, so that other sequences read no failure
+              SELECT s.on_failure FROM @extschema@.sequence_type s
+              WHERE s.name = (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = instance)) = 'skip');
 END $$;
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
@@ -4213,6 +4268,31 @@ BEGIN
     WHERE m.id = first AND own.sequence_instance_id = instance
       AND coalesce(own.arrival_id, own.id) <= coalesce(m.arrival_id, m.id);
     RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
+END $$;
+
+-- Whether a message of this type may run once the READY and WAITING messages of an instance are processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_follow_stored(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    first  bigint := @extschema@._inbox_first_of_type(declared, instance, type);
+    rule   @extschema@.sequence_message_type;
+    passed text[];
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    passed := @extschema@._inbox_passed_types(instance, rule.predecessors) || ARRAY(
+        SELECT p.type FROM unnest(rule.predecessors) AS p (type)
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state IN ('READY', 'WAITING')
+              AND (m.message_type = p.type) IS TRUE     -- not through the index of the type
+            LIMIT 1));
+    RETURN (rule.release_condition IS NULL
+            OR @extschema@._inbox_condition_holds(rule.release_condition, jsonb_object(passed, passed)))
+        AND NOT EXISTS (     -- with keepOrder, it would wait for this failure, unless that is its own
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.id = first AND (m.state = 'FAILED' AND m.idempotence_id <> key) IS TRUE);
 END $$;
 
 -- Returns the waiting messages whose turn has come.
@@ -4575,6 +4655,34 @@ BEGIN
         WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
 END $$;
 
+-- Whether a place is reached once the READY and WAITING messages are processed. Expects an instance that was cut off:
+-- there, a message only waits if its own place is reached.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    missing int8multirange := multirange(int8range(instance.next_position, place))
+        - @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    holder  text;
+BEGIN
+    WHILE NOT isempty(missing) LOOP
+        place := upper(missing) - 1;
+        SELECT s INTO holder
+        FROM unnest(ARRAY['WAITING', 'READY', 'SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = place AND NOT m.rejected
+              AND (s <> 'FAILED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+            LIMIT 1);
+        IF NOT FOUND OR holder = 'WAITING' THEN
+            RETURN FOUND;
+        END IF;
+        missing := missing - multirange(int8range(place, place + 1));
+    END LOOP;
+    RETURN true;
+END $$;
+
 -- An instance is complete when one of its final types has passed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint)
 RETURNS boolean
@@ -4676,6 +4784,85 @@ BEGIN
         WHERE l.id = instance);
 END $$;
 
+-- Returns the messages that are in line directly ahead of a place and directly behind it. Dead letters do not count.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_neighbours(line bigint, place bigint, OUT ahead bigint, OUT behind bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT (array_agg(n.id ORDER BY n.position DESC) FILTER (WHERE n.position < place))[1],
+        (array_agg(n.id ORDER BY n.position) FILTER (WHERE n.position > place))[1]
+    INTO ahead, behind
+    FROM (
+        SELECT r.id, r.position FROM @extschema@._inbox_retries r WHERE r.instance = line
+        UNION ALL
+        SELECT m.* FROM unnest('{READY,WAITING}'::text[]) AS s CROSS JOIN LATERAL (
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position < place ORDER BY 2 DESC LIMIT 1)
+            UNION ALL
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position > place ORDER BY 2 LIMIT 1)) AS m) AS n;
+END $$;
+
+-- Whether a stored message is one that an operator has retried, and has arrived later than the given arrival.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_later_retry(stored bigint, arrival bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = stored AND m.forgiven_attempts > 0 AND coalesce(m.arrival_id, m.id) > arrival);
+END $$;
+
+-- Moves the dead letters of a line to its end, together with the retried ones that are there already, and sorts them by
+-- arrival. None of them is READY afterwards. Expects the instance to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_dead_letters(line bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first_place bigint := @extschema@._inbox_end_of_line(line);
+    last_other  bigint;
+    sorted      bigint[];
+BEGIN
+    SELECT coalesce(max(m.position), 0) INTO last_other FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = line AND m.forgiven_attempts = 0
+      AND (m.state IN ('READY', 'WAITING') OR m.next_attempt_at IS NOT NULL);
+    sorted := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = line AND m.state <> 'SKIPPED' AND m.position IS NOT NULL
+          AND (m.position > last_other OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+        ORDER BY coalesce(m.arrival_id, m.id));
+    FOR i IN 1 .. cardinality(sorted) LOOP
+        UPDATE @extschema@.sequenced_message m SET position = first_place + i - 1,
+            state = CASE m.state WHEN 'READY' THEN 'WAITING' ELSE m.state END,
+            next_attempt_at = CASE m.state WHEN 'FAILED' THEN m.next_attempt_at END
+        WHERE m.id = sorted[i];
+    END LOOP;
+END $$;
+
+-- Returns the place for a retried dead letter that has held nothing back. The line has gone on without it, so it goes
+-- to the end, but ahead of retried ones that have arrived after it. When that needs room, all dead letters get their
+-- places at once, so that the next retries find theirs free. Expects the instance to be locked, and locks records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rejoin_line(dead @extschema@.sequenced_message) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    line        bigint := dead.sequence_instance_id;
+    arrival     bigint := coalesce(dead.arrival_id, dead.id);
+    end_of_line bigint := @extschema@._inbox_end_of_line(line);
+    around      record := @extschema@._inbox_neighbours(line, dead.position);
+BEGIN
+    IF dead.position IS NULL THEN     -- its instance was closed
+        RETURN end_of_line;
+    ELSIF NOT @extschema@._inbox_is_later_retry(around.ahead, arrival)
+        AND (around.behind IS NULL OR @extschema@._inbox_is_later_retry(around.behind, arrival))
+    THEN
+        -- Its old place fits. If that is the first one now, the former head has to wait.
+        UPDATE @extschema@.sequenced_message m SET state = 'WAITING', next_attempt_at = NULL
+        WHERE m.id = around.behind AND (m.state = 'READY' AND around.ahead IS NULL) IS TRUE;
+        RETURN dead.position;
+    ELSIF NOT @extschema@._inbox_is_later_retry((@extschema@._inbox_neighbours(line, end_of_line)).ahead, arrival) THEN
+        RETURN end_of_line;
+    END IF;
+    PERFORM @extschema@._inbox_sort_dead_letters(line);
+    RETURN (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.id = dead.id);
+END $$;
+
 -- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
 -- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
@@ -4742,7 +4929,12 @@ BEGIN
                 HAVING count(*) < 2 AND bool_and(m.state = 'READY') IS NOT FALSE
                 UNION ALL
                 SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
-                    CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
+                    CASE declared.on_failure     -- a failure holds others back only if it has a place
+                        WHEN 'skip' THEN (
+                            SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = o.id
+                            ORDER BY 1 LIMIT 1)
+                        ELSE o.last_failed
+                    END IS NOT NULL
                 FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
                 LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
         WHERE p.holds_back OR NOT will_process;
@@ -4770,6 +4962,24 @@ BEGIN
         ELSE instance
     END;
 END $$;
+
+-- Whether a message that has to wait may run once the READY and WAITING messages are processed. An instance that was
+-- cut off lets it wait then, because it has come in order: its predecessors were only stored instead of handled, as
+-- during a pause. Expects such an instance, locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_stores(instance.id, 'READY') AND CASE declared.ordering
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_follow_stored(declared, instance.id, type, key)
+        WHEN 'position' THEN @extschema@._inbox_position_follows_stored(declared, instance, place)
+        ELSE false
+    END;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ended_reason(wait text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the message ' || wait;
 
 -- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
 -- goes to the end of the line. Expects the instance to be locked.
@@ -4805,10 +5015,12 @@ BEGIN
         reason := NULL;
     ELSIF rejected_because IS NOT NULL THEN
         decision := 'rejected';
-    ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
+    ELSIF @extschema@._inbox_was_cut_off(instance)
+        AND NOT @extschema@._inbox_follows_stored(declared, instance, type, key, place)
+    THEN
         decision := 'rejected';
         rejected_because := 'instance_ended';
-        reason := format('the sequence instance has already ended, and the message %s', reason);
+        reason := @extschema@._inbox_ended_reason(reason);
     ELSE
         decision := 'buffered';
     END IF;
@@ -4896,6 +5108,29 @@ BEGIN
         WHERE m.sequence_instance_id = instance AND m.state = 'SKIPPED' LIMIT 20);
 END $$;
 
+-- Turns the waiting messages of an instance that has ended into dead letters. Expects the instance to be locked, and
+-- locks their claims and records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reject_waiting(
+    declared @extschema@.sequence_type, instance bigint, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    waiting record;
+BEGIN
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
+    END LOOP;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
+        last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+END $$;
+
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
@@ -4924,6 +5159,10 @@ BEGIN
         RETURN true;
     ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
+    ELSIF has_stored AND declared.ordering <> 'arrival' AND @extschema@._inbox_was_cut_off(instance) THEN
+        -- What they waited for has failed (see _inbox_follows_stored), and this instance does not expire again.
+        PERFORM @extschema@._inbox_reject_waiting(
+            declared, instance.id, @extschema@._inbox_ended_reason('waits for one that has failed'));
     END IF;
     RETURN false;
 END $$;
@@ -4949,21 +5188,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    expiry  timestamptz := now + declared.retention;     -- a stream was to be kept for ever
-    waiting record;
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + declared.retention;     -- a stream was to be kept for ever
 BEGIN
-    FOR waiting IN
-        SELECT m.message_type AS type, m.idempotence_id AS key
-        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-    LOOP
-        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
-    END LOOP;
-    UPDATE @extschema@.sequenced_message m SET
-        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
-        last_error = coalesce(m.last_error, reason),
-        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
-    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+    PERFORM @extschema@._inbox_reject_waiting(declared, instance, reason);
     IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
         UPDATE @extschema@.sequenced_message m SET position = NULL
         WHERE m.sequence_instance_id = instance AND m.state <> 'READY';
@@ -5055,7 +5283,7 @@ BEGIN
             message.last_error := reason;
             PERFORM @extschema@._inbox_delete_claim(
                 declared, message.message_type, message.idempotence_id, instance.id);
-        ELSIF decision = 'buffered' THEN
+        ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
             instance := @extschema@._inbox_reopen(declared, instance);
         ELSIF decision = 'process' THEN
             instance := @extschema@._inbox_open_line(declared, instance);
@@ -5118,26 +5346,52 @@ BEGIN
     RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
 END $$;
 
--- Settles up to this many INCOMING messages of a sequence. Locks their instances, and skips locked ones.
+-- Settles up to this many INCOMING messages of an instance, and returns their number. Locks the instance, or does
+-- nothing if another transaction has.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
+    declared @extschema@.sequence_type, line bigint, at_most integer)
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    incoming bigint[];
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = line AND (i.name = declared.name) IS TRUE
+    FOR NO KEY UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN 0;
+    END IF;
+    incoming := @extschema@._inbox_first_incoming(line, at_most);
+    PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
+    RETURN cardinality(incoming);
+END $$;
+
+-- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
+-- their instances, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
-    declared @extschema@.sequence_type, contexts text[], at_most integer)
+    declared @extschema@.sequence_type, types text[], contexts text[], at_most integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    line     bigint := 0;
-    incoming bigint[];
+    line bigint := 0;
 BEGIN
+    IF contexts IS NOT NULL THEN
+        FOR line IN
+            SELECT l.id FROM unnest(contexts) AS c (context) CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@._inbox_line o
+                WHERE o.name = declared.name AND o.context_id = c.context AND o.has_incoming LIMIT 1) AS l
+        LOOP
+            at_most := at_most - @extschema@._inbox_try_settle(declared, line, at_most);
+            EXIT WHEN at_most = 0;
+        END LOOP;
+        RETURN;
+    END IF;
     WHILE at_most > 0 LOOP
-        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
-        LIMIT 1;
-        EXIT WHEN NOT FOUND;
-        PERFORM FROM @extschema@.sequence_instance i
-        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
-        FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        incoming := @extschema@._inbox_first_incoming(line, at_most);
-        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
-        at_most := at_most - cardinality(incoming);
+        SELECT min((
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m
+            WHERE m.message_type = t.name AND m.instance > line ORDER BY 1 LIMIT 1))
+        INTO line FROM unnest(types) AS t (name);
+        EXIT WHEN line IS NULL;
+        at_most := at_most - @extschema@._inbox_try_settle(declared, line, at_most);
     END LOOP;
 END $$;
 
@@ -5164,7 +5418,7 @@ BEGIN
     ELSIF declared.ordering = 'arrival' AND declared.on_failure = 'skip'
         AND @extschema@._inbox_is_dead(message.state, message.next_attempt_at)
     THEN
-        place := NULL;     -- the line has gone on without it
+        place := @extschema@._inbox_rejoin_line(message);
     END IF;
 
     verdict := @extschema@._inbox_decide(
@@ -5178,25 +5432,41 @@ BEGIN
             state = 'WAITING', position = verdict.place, next_attempt_at = NULL, rejected = false,
             rejected_because = NULL, state_changed_at = now
         WHERE m.id = message.id;
-        PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        IF NOT @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        END IF;
     END IF;
     IF verdict.decision = 'process' THEN
         PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
             NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
+    ELSIF declared.ordering = 'arrival' THEN     -- if the line was sorted, it may have another head
+        PERFORM @extschema@._inbox_release_successors(declared, verdict.instance);
     END IF;
     RETURN 'requeued';
 END $$;
 
--- Returns the retries of these instances that are due, in order, and at most 100 of each.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[]) RETURNS bigint[]
+-- Returns due retries of these instances, in order: up to this many in all, but at least one of each. A line can have
+-- any number that are not due, so it reads only the first ones and those that have been due the longest.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[], at_most integer DEFAULT 100)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     RETURN ARRAY(
-        SELECT r.id FROM (SELECT DISTINCT unnest(instances)) AS i (id) CROSS JOIN LATERAL (
-            SELECT o.id FROM @extschema@._inbox_retries o WHERE o.instance = i.id AND (o.next_attempt_at <= now) IS TRUE
-            ORDER BY o.position, o.id + 0 LIMIT 100) AS r);
+        SELECT r.id
+        FROM (
+            SELECT d.id, greatest(at_most / count(*) OVER (), 1) AS share
+            FROM (SELECT DISTINCT unnest(instances)) AS d (id)) AS i
+        CROSS JOIN LATERAL (
+            SELECT f.id, f.position FROM (
+                SELECT o.id, o.position, o.next_attempt_at FROM @extschema@._inbox_retries o WHERE o.instance = i.id
+                ORDER BY o.position, o.id LIMIT i.share) AS f
+            WHERE f.next_attempt_at <= now
+            UNION (
+                SELECT o.id, o.position FROM @extschema@._inbox_retries_by_time o
+                WHERE o.instance = i.id AND o.next_attempt_at <= now ORDER BY o.next_attempt_at LIMIT i.share)
+            ORDER BY 2, 1 LIMIT i.share) AS r);
 END $$;
 
 -- Requeues retries. Those that the sequence rejects become dead letters. Expects their instances to be locked.
@@ -5298,6 +5568,9 @@ BEGIN
     message.position := stand.place;
     message.rejected_because := stand.rejected_because;
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
+    IF known.invalid ->> 'consumer' <> declared.name THEN     -- another sequence has declared its type since
+        message.invalid := known.invalid || jsonb_build_object('consumer', declared.name);
+    END IF;
     PERFORM @extschema@._inbox_store_message(message, payload);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
@@ -6330,6 +6603,11 @@ BEGIN
             RETURN 'buffered';
         END IF;
         instance := @extschema@._inbox_open_line(declared, instance);
+        IF @extschema@._inbox_was_cut_off(instance) THEN
+            -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
+            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+            instance := @extschema@._inbox_lock_instance(instance.id);
+        END IF;
     ELSIF intent <> 'take' THEN
         instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
     END IF;
@@ -6501,16 +6779,16 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
     message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, CASE
+        declared, consumer COLLATE "default", id, context, CASE
             WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
         END,
         type, position, message_key, headers);
 BEGIN
     RETURN @extschema@._inbox_guard_commit(
-        @extschema@._inbox_deliver('take', declared, consumer, context, message, bytes));
+        @extschema@._inbox_deliver('take', declared, consumer COLLATE "default", context, message, bytes));
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
@@ -6521,15 +6799,16 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
 BEGIN
     IF NOT @extschema@._inbox_has_payload(payload, payload_text) THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    RETURN @extschema@._inbox_deliver('put', declared, consumer, context,
+    RETURN @extschema@._inbox_deliver('put', declared, consumer COLLATE "default", context,
         @extschema@._inbox_delivery(
-            declared, consumer, id, context, bytes IS NULL, type, position, message_key, headers), bytes);
+            declared, consumer COLLATE "default", id, context, bytes IS NULL, type, position, message_key, headers),
+        bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';
@@ -6707,8 +6986,8 @@ SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO o
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer, id, context, payload, type, position, message_key, headers, payload_text,
-        CASE WHEN sqlstate IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
+        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
+        CASE WHEN sqlstate COLLATE "default" IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
         error, max_attempts, backoff);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(
@@ -6727,7 +7006,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
     PERFORM @extschema@._inbox_check_delay('delay', delay);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer, id, context, payload, type, position, message_key, headers, payload_text,
+        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
         'postponement', NULL, NULL, delay);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
@@ -7012,7 +7291,8 @@ LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     results boolean[] := @extschema@._inbox_deliver_batch(
-        'take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+        'take', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
 BEGIN
     PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
     RETURN results;
@@ -7029,7 +7309,8 @@ LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN @extschema@._inbox_deliver_batch(
-        'put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+        'put', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
     'does inbox_put() for many messages; returns one value for each id, in the same order';
@@ -7037,16 +7318,18 @@ COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the heads, retries and plain messages in these queues that have been due the longest.
+-- Returns the messages that have been due the longest: plain ones, and the heads and retries of lines, each from their
+-- queues. The search starts at the due time "since", and returns that of the first message for the next search. While a
+-- snapshot is held, the index has entries of all messages that were processed, and a poll should pass them only once.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
-    consumer text, types text[], contexts text[], queues text[], at_most bigint)
-RETURNS bigint[]
+    consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
+    INOUT since timestamptz, OUT messages bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     IF contexts IS NOT NULL THEN
-        RETURN ARRAY(
+        messages := ARRAY(
             SELECT d.id
             FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
             CROSS JOIN LATERAL (
@@ -7055,45 +7338,54 @@ BEGIN
             CROSS JOIN LATERAL (
                 SELECT l.head AS id FROM @extschema@._inbox_line l WHERE l.id = i.id
                 UNION ALL (
-                    SELECT r.id FROM @extschema@._inbox_retries r
-                    WHERE r.instance = i.id AND (r.next_attempt_at <= now) IS TRUE
-                    ORDER BY r.position LIMIT 1)) AS m
+                    SELECT r.id FROM @extschema@._inbox_retries_by_time r
+                    WHERE r.instance = i.id AND r.next_attempt_at <= now ORDER BY r.next_attempt_at LIMIT 1)) AS m
             CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
-            WHERE (d.queue = ANY (queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            WHERE (d.queue = ANY (line_queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
             ORDER BY d.due_at, d.id LIMIT at_most);
+        RETURN;
     END IF;
-    RETURN ARRAY(
-        SELECT d.id
-        FROM unnest(types) AS t (name) CROSS JOIN unnest(queues) AS q (name)
+    SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
+    FROM (
+        SELECT d.id, d.due_at
+        FROM (
+            SELECT consumer, true, unnest(plain_queues)
+            UNION ALL
+            SELECT t.name, false, unnest(line_queues) FROM unnest(types) AS t (name)) AS q (name, is_plain, queue)
         CROSS JOIN LATERAL (
             SELECT o.id, o.due_at FROM @extschema@._inbox_due o
-            WHERE o.message_type = t.name AND o.queue = q.name
-              AND o.due_at <= CASE q.name WHEN 'READY' THEN 'infinity' ELSE now END
-              AND CASE WHEN o.instance IS NULL THEN t.name = consumer ELSE (
+            WHERE o.queued_under = q.name AND o.is_plain = q.is_plain AND o.queue = q.queue
+              AND o.due_at BETWEEN since AND CASE q.queue WHEN 'READY' THEN 'infinity' ELSE now END
+              AND (q.is_plain OR (
                   SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
-                  WHERE l.id = o.instance)
-              END
+                  WHERE l.id = o.instance))
             ORDER BY o.due_at, o.id LIMIT at_most) AS d
-        ORDER BY d.due_at, d.id LIMIT at_most);
+        ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
--- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It requeues
--- the retries that it meets, and looks further if other transactions have the first messages.
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
+-- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
+-- may return, or 100 if that is more: later polls do the rest. For "since", see _inbox_due_messages().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
-    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer)
-RETURNS bigint[]
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
+    INOUT since timestamptz, OUT heads bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    reach   bigint := at_most;
-    now     timestamptz;
-    due     bigint[];
-    heads   bigint[];
-    retries bigint[];
-    lines   bigint[];
-    tried   bigint[] := '{}';
+    reach         bigint := at_most;
+    requeues_left integer := greatest(at_most, 100);
+    line_queues   text[] := queues;
+    now           timestamptz;
+    search        record;
+    due           bigint[];
+    retries       bigint[];
+    lines         bigint[];
+    requeued      bigint[];
+    tried         bigint[] := '{}';
 BEGIN
     LOOP
-        due := @extschema@._inbox_due_messages(consumer, types, contexts, queues, reach);
+        search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
+        since := search.since;
+        due := search.messages;
         heads := NULL;
         EXIT WHEN due = '{}';
         now := clock_timestamp();
@@ -7122,32 +7414,39 @@ BEGIN
             END
             LIMIT at_most) AS h;
         IF retries IS NOT NULL THEN
-            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(lines));
+            requeued := @extschema@._inbox_due_retries(lines, requeues_left);
+            PERFORM @extschema@._inbox_try_requeue(declared, requeued);
             tried := tried || retries;
+            requeues_left := requeues_left - greatest(cardinality(requeued), 1);
+            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+                line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
+            END IF;
         ELSE
             EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
             reach := reach * 4;
         END IF;
     END LOOP;
-    RETURN coalesce(heads, '{}');
+    heads := coalesce(heads, '{}');
 END $$;
 
 -- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
--- a suspect, to be delivered alone. If that lease expires too, it has failed.
+-- a suspect, to be delivered alone. If that lease expires too, it has failed. One poll records up to 100 such
+-- failures. The oldest lease has been expired "since" this time.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
-    backoff interval)
+    backoff interval, since timestamptz)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     suspect bigint;
     message @extschema@.sequenced_message;
 BEGIN
-    LOOP
-        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1))[1];
-        EXIT WHEN suspect IS NULL;
+    FOR failures IN 1 .. 100 LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
-        EXIT WHEN message.leased_until IS NULL OR NOT message.leased_alone;
+        IF message.leased_until IS NULL OR NOT message.leased_alone THEN
+            RETURN suspect;
+        END IF;
         PERFORM @extschema@._inbox_fail_claimed(
             CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
             @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
@@ -7155,11 +7454,11 @@ BEGIN
             'the lease expired: the consumer crashed while it handled the message, or never took it',
             max_attempts, backoff);
     END LOOP;
-    RETURN suspect;
+    RETURN NULL;
 END $$;
 
 -- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
--- the waiting ones at the next positions. Expects the instances to be locked.
+-- the waiting ones that are next. Expects the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -7194,11 +7493,13 @@ BEGIN
         UNION ALL
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
-                o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+                o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
             FROM @extschema@.sequenced_message o
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
             LIMIT at_most) AS w
-        WHERE w.after = h.position AND (     -- a forced message releases nothing
+        -- The places of an arrival line may have gaps.
+        WHERE (w.after = h.position OR declared.ordering = 'arrival' AND w.position > h.position)
+          AND (     -- a forced message releases nothing
             SELECT coalesce(
                     l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
@@ -7217,12 +7518,14 @@ RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    types   text[] := @extschema@._inbox_due_types(ARRAY[name]);
+    types   text[] := CASE WHEN declared.name IS NOT NULL THEN @extschema@._inbox_due_types(ARRAY[name]) END;
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
     leased  bigint[] := '{}';
     room    bigint := 16777216;
+    since   timestamptz := '-infinity';
     facts   record;
+    locked  record;
     heads   bigint[];
     runs    record;
     fitting integer;
@@ -7230,19 +7533,24 @@ DECLARE
     until   timestamptz;
 BEGIN
     SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
-        (SELECT true FROM @extschema@._inbox_incoming m ORDER BY m.instance, m.arrival LIMIT 1) AS has_incoming,
         EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
-            SELECT d.due_at FROM @extschema@._inbox_due d WHERE d.message_type = t.type AND d.queue = 'LEASED'
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m WHERE m.message_type = t.type
             ORDER BY 1 LIMIT 1
-        ) <= now) AS has_suspects
+        ) IS NOT NULL) AS has_incoming,
+        (SELECT min((
+            SELECT d.due_at FROM @extschema@._inbox_due d
+            WHERE d.queued_under = q.under AND d.is_plain = q.is_plain AND d.queue = 'LEASED' AND d.due_at <= now
+            ORDER BY 1 LIMIT 1))
+         FROM (SELECT name, true UNION ALL SELECT unnest(types), false) AS q (under, is_plain)) AS expired_since
     INTO facts;
     IF facts.is_paused THEN
         RETURN leased;
-    ELSIF facts.has_incoming AND declared.name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
+    ELSIF facts.has_incoming THEN
+        PERFORM @extschema@._inbox_settle_some(declared, types, contexts, greatest(at_most, 100));
     END IF;
-    IF facts.has_suspects THEN
-        heads := ARRAY[@extschema@._inbox_lock_suspect(declared, name, types, contexts, max_attempts, backoff)];
+    IF facts.expired_since IS NOT NULL THEN
+        heads := ARRAY[@extschema@._inbox_lock_suspect(
+            declared, name, types, contexts, max_attempts, backoff, facts.expired_since)];
         until := clock_timestamp() + lease;
         UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = heads[1];
         IF FOUND THEN
@@ -7250,7 +7558,9 @@ BEGIN
         END IF;
     END IF;
     FOR round IN 1 .. 2 LOOP
-        heads := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted);
+        locked := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted, since);
+        since := locked.since;
+        heads := locked.heads;
         EXIT WHEN heads = '{}';
         runs := @extschema@._inbox_runs(
             declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1);
@@ -7283,8 +7593,10 @@ RETURNS TABLE (
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
+    consumer   text COLLATE "default" := inbox_poll.consumer;
+    contexts   text[] COLLATE "default" := inbox_poll.contexts;
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
+    no_type    text COLLATE "default" := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     leased     bigint[];
 BEGIN
@@ -7322,11 +7634,14 @@ COMMENT ON FUNCTION @extschema@.inbox_poll IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_pause.consumer;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
-    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = inbox_pause.consumer) AND NOT EXISTS (
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = consumer) AND NOT EXISTS (
         SELECT FROM @extschema@.sequenced_message m
-        WHERE m.message_type = inbox_pause.consumer AND num_nulls(m.sequence_instance_id) = 1)
+        WHERE m.message_type = consumer AND num_nulls(m.sequence_instance_id) = 1)
     THEN
         IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
             RAISE WARNING USING
@@ -7335,7 +7650,7 @@ BEGIN
                 HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
         END IF;
     END IF;
-    INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (consumer) ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_pause IS
@@ -7347,8 +7662,9 @@ LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    now   timestamptz := clock_timestamp();
-    since timestamptz;
+    consumer text COLLATE "default" := inbox_resume.consumer;
+    now      timestamptz := clock_timestamp();
+    since    timestamptz;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
@@ -7373,8 +7689,10 @@ LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    declared @extschema@.sequence_type;
-    instance bigint;
+    sequence_name text COLLATE "default" := inbox_sequence.sequence_name;
+    context_id    text COLLATE "default" := inbox_sequence.context_id;
+    declared      @extschema@.sequence_type;
+    instance      bigint;
 BEGIN
     PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
     SELECT i.id INTO instance
@@ -7512,7 +7830,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id t
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    known text;
+    consumer   text COLLATE "default" := inbox_release.consumer;
+    message_id text COLLATE "default" := inbox_release.message_id;
+    known      text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
@@ -7601,11 +7921,14 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
+    message_type   text COLLATE "default" := _inbox_receive.message_type;
+    idempotence_id text COLLATE "default" := _inbox_receive.idempotence_id;
+    context_id     text COLLATE "default" := _inbox_receive.context_id;
+    message        @extschema@.sequenced_message := @extschema@._inbox_new_message(
         message_type, idempotence_id, position, message_key, headers);
-    declared @extschema@.sequence_type;
-    verdict  record;
-    accepted record;
+    declared       @extschema@.sequence_type;
+    verdict        record;
+    accepted       record;
 BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
@@ -7631,6 +7954,12 @@ BEGIN
     ELSE
         verdict := @extschema@._inbox_admit(
             declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        -- This level knows no pause. In an instance that has ended, its messages never wait, not even for a READY one.
+        IF verdict.decision = 'buffered' AND @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            verdict.decision := 'rejected';
+            verdict.rejected_because := 'instance_ended';
+            verdict.reason := @extschema@._inbox_ended_reason(verdict.reason);
+        END IF;
         decision := replace(verdict.decision, 'incoming', 'buffered');
     END IF;
     IF decision = 'duplicate' THEN
@@ -7657,12 +7986,15 @@ RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    size      integer := @extschema@._inbox_check_batch(
+    message_types   text[] COLLATE "default" := inbox_receive_batch.message_types;
+    idempotence_ids text[] COLLATE "default" := inbox_receive_batch.idempotence_ids;
+    context_ids     text[] COLLATE "default" := inbox_receive_batch.context_ids;
+    size            integer := @extschema@._inbox_check_batch(
         idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
-    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
-    instances bigint[];
-    sequences text[];
-    rest      integer[];
+    results         boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances       bigint[];
+    sequences       text[] COLLATE "default";
+    rest            integer[];
 BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
@@ -7781,10 +8113,10 @@ BEGIN
     IF consumers IS NULL THEN
         types := ARRAY(
             WITH RECURSIVE type (name) AS (
-                (SELECT m.message_type FROM @extschema@._inbox_due m ORDER BY 1, m.queue LIMIT 1)
+                (SELECT m.queued_under FROM @extschema@._inbox_due m ORDER BY 1 LIMIT 1)
                 UNION ALL
-                SELECT (SELECT m.message_type FROM @extschema@._inbox_due m WHERE m.message_type > t.name
-                    ORDER BY 1, m.queue LIMIT 1)
+                SELECT (SELECT m.queued_under FROM @extschema@._inbox_due m WHERE m.queued_under > t.name
+                    ORDER BY 1 LIMIT 1)
                 FROM type t WHERE t.name IS NOT NULL)
             SELECT t.name FROM type t);
     END IF;
@@ -7792,19 +8124,22 @@ BEGIN
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, q.queue, (
-                SELECT m.due_at FROM @extschema@._inbox_due m WHERE m.message_type = name AND m.queue = q.queue
+            SELECT name, p.is_plain, q.queue, (
+                SELECT m.due_at FROM @extschema@._inbox_due m
+                WHERE m.queued_under = name AND m.is_plain = p.is_plain AND m.queue = q.queue
                 ORDER BY 1 LIMIT 1) AS due
-            FROM unnest(types) AS name CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            FROM unnest(types) AS name CROSS JOIN unnest('{true,false}'::boolean[]) AS p (is_plain)
+            CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            WHERE NOT p.is_plain OR consumers IS NULL OR name = ANY (consumers)
             ORDER BY q.queue = 'FAILED', due) AS t
         CROSS JOIN LATERAL (
             SELECT m.id, m.instance, m.state FROM @extschema@._inbox_due m
-            WHERE t.due IS NOT NULL AND m.message_type = t.name AND m.queue = t.queue
+            WHERE t.due IS NOT NULL AND m.queued_under = t.name AND m.is_plain = t.is_plain AND m.queue = t.queue
               AND m.due_at <= CASE t.queue WHEN 'FAILED' THEN now ELSE 'infinity' END
               AND (m.state <> 'FAILED' OR m.next_attempt_at <= now)
             ORDER BY m.due_at, m.id
             OFFSET 0) AS m      -- a join would lose the order
-        WHERE consumers IS NULL OR t.name = ANY (consumers) AND m.instance IS NULL
+        WHERE consumers IS NULL OR t.is_plain
             OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
     LOOP
         CONTINUE WHEN candidate.instance = ANY (seen);
@@ -7839,8 +8174,9 @@ LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_column
 DECLARE
-    home    @extschema@.sequence_instance;
-    message @extschema@.sequenced_message;
+    consumers text[] COLLATE "default" := inbox_next.consumers;
+    home      @extschema@.sequence_instance;
+    message   @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
     IF instance IS NULL THEN
@@ -7926,8 +8262,11 @@ LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    declared @extschema@.sequence_type;
-    instance @extschema@.sequence_instance;
+    message_type   text COLLATE "default" := inbox_fail.message_type;
+    idempotence_id text COLLATE "default" := inbox_fail.idempotence_id;
+    error          text COLLATE "default" := inbox_fail.error;
+    declared       @extschema@.sequence_type;
+    instance       @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
@@ -7980,7 +8319,8 @@ BEGIN
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
         AND @extschema@._inbox_fail(
-            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
+            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL,
+            error COLLATE "default", retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';
@@ -7997,9 +8337,14 @@ LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    name  text := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
-    known @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
-    delay interval;
+    consumer text COLLATE "default" := inbox_fail_attempt.consumer;
+    id       text COLLATE "default" := inbox_fail_attempt.id;
+    context  text COLLATE "default" := inbox_fail_attempt.context;
+    error    text COLLATE "default" := inbox_fail_attempt.error;
+    type     text COLLATE "default" := inbox_fail_attempt.type;
+    name     text COLLATE "default" := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
+    known    @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
+    delay    interval;
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     result := 'ignored';
@@ -8661,11 +9006,14 @@ LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    known    @extschema@.sequence_type;
-    declared @extschema@.sequence_type;
-    types    @extschema@.sequence_message_type[];
-    streamed text[];
-    instance @extschema@.sequence_instance;
+    sequence_name text COLLATE "default" := inbox_declare_sequence.sequence_name;
+    ordering      text COLLATE "default" := inbox_declare_sequence.ordering;
+    on_failure    text COLLATE "default" := inbox_declare_sequence.on_failure;
+    known         @extschema@.sequence_type;
+    declared      @extschema@.sequence_type;
+    types         @extschema@.sequence_message_type[];
+    streamed      text[] COLLATE "default";
+    instance      @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
         sequence_name, retention, messages, ordering, on_failure, expiry_grace);
@@ -8724,6 +9072,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) R
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
+DECLARE
+    sequence_name text COLLATE "default" := inbox_drop_sequence.sequence_name;
 BEGIN
     PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
     PERFORM @extschema@._inbox_require_read_committed();
@@ -9027,7 +9377,7 @@ BEGIN
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
     END IF;
-    RETURN @extschema@._inbox_try_claim(message_type, idempotence_id, sequence_instance_id);
+    RETURN @extschema@._inbox_try_claim(message_type COLLATE "default", idempotence_id, sequence_instance_id);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
@@ -9435,7 +9785,9 @@ RETURNS TABLE (
 LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    type text;
+    id1  text COLLATE "default" := inbox_lookup.id1;
+    id2  text COLLATE "default" := inbox_lookup.id2;
+    type text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
     RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(id1, id2) AS l;
@@ -9489,7 +9841,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id 
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    type text;
+    consumer   text COLLATE "default" := inbox_annotate.consumer;
+    message_id text COLLATE "default" := inbox_annotate.message_id;
+    type       text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
@@ -9545,7 +9899,10 @@ BEGIN
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
-            (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
+            (m.state = 'WAITING' AND i.state <> 'OPEN' AND (
+                s.ordering = 'arrival' OR i.state = 'CLOSED' AND NOT i.closed_by_operator
+                OR (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) IS NULL),
+                'waits in an instance that has ended'),
             (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL AND (m.state = 'INCOMING' OR i.id IS NULL
                 OR m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)),
                 m.state || ', but inbox_next() cannot find it')
@@ -10101,8 +10458,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) 
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
+    access    text COLLATE "default" := inbox_grant.access;
     role      regrole;
-    privilege text;
+    privilege text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_text('role_name', role_name::text, 63);
     PERFORM @extschema@._inbox_check_text('access', access, 1000);
@@ -10360,6 +10718,87 @@ BEGIN
         EXECUTE statement;
     END LOOP;
     PERFORM @extschema@._inbox_warn_of_default_privileges();
+END $$;
+-- Converts the messages that versions before 0.7.0 have stored. 0.6.0 has changed their meaning without doing so.
+DO $$
+DECLARE
+    stored record;
+    line   bigint;
+    rival  text;
+BEGIN
+    -- Once is enough, and inbox.sql may run at every start of a service. This function came with 0.7.0.
+    IF current_setting('inbox_install.snapshot')::jsonb @> '[{"name": "_inbox_reject_waiting"}]' THEN
+        RETURN;
+    END IF;
+
+    -- A failed message that was resent with another context was ordered by created_at, the time of that move. Now
+    -- arrival_id orders it. Where there is such a message, those of its type trade their arrivals to get the old order.
+    FOR stored IN
+        WITH ranked AS (
+            SELECT m.id, m.sequence_instance_id, m.message_type, coalesce(m.arrival_id, m.id) AS arrival,
+                row_number() OVER (same_type ORDER BY m.created_at, m.id) AS old_rank,
+                row_number() OVER (same_type ORDER BY coalesce(m.arrival_id, m.id)) AS new_rank,
+                bool_or(m.arrival_id IS NULL AND (m.attempts > 0 OR m.last_error IS NOT NULL)) OVER same_type
+                    AS may_have_moved
+            FROM @extschema@.sequenced_message m
+            JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+            JOIN @extschema@.sequence_type s ON s.name = i.name
+            WHERE s.ordering = 'conditions' AND m.state <> 'SKIPPED'
+              AND s.messages @> jsonb_build_array(jsonb_build_object('type', m.message_type, 'keepOrder', true))
+            WINDOW same_type AS (PARTITION BY m.sequence_instance_id, m.message_type))
+        SELECT m.id, other.arrival
+        FROM ranked m JOIN ranked other USING (sequence_instance_id, message_type)
+        WHERE m.may_have_moved AND other.new_rank = m.old_rank AND other.id <> m.id
+    LOOP
+        UPDATE @extschema@.sequenced_message m SET arrival_id = stored.arrival WHERE m.id = stored.id;
+    END LOOP;
+
+    -- Every READY message was due. Now only the head of a line is.
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = CASE WHEN r.is_head THEN m.state_changed_at END
+    FROM (
+        SELECT o.id, row_number() OVER (
+            PARTITION BY o.sequence_instance_id ORDER BY o.position, coalesce(o.arrival_id, o.id)) = 1 AS is_head
+        FROM @extschema@.sequenced_message o WHERE o.state = 'READY' AND o.sequence_instance_id IS NOT NULL) AS r
+    WHERE r.id = m.id AND r.is_head = (m.next_attempt_at IS NULL);
+
+    -- An invalid message is queued under the consumer that it names, also after a resend to another sequence.
+    FOR stored IN
+        SELECT m.id, m.invalid || jsonb_build_object('consumer', i.name) AS invalid
+        FROM @extschema@.sequenced_message m JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        WHERE m.invalid IS NOT NULL AND m.invalid ->> 'consumer' <> i.name
+    LOOP
+        UPDATE @extschema@.sequenced_message m SET invalid = stored.invalid WHERE m.id = stored.id;
+    END LOOP;
+
+    -- Releases the first message of a line that has got stuck, by the wrong order above or after inbox_close().
+    FOR line IN
+        SELECT i.id FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+        WHERE i.id IN (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.state = 'WAITING')
+          AND (s.ordering = 'arrival' OR 'keepOrder' = ANY (s.options))
+    LOOP
+        PERFORM @extschema@._inbox_message_has_passed(line);
+    END LOOP;
+
+    -- A subscriber gets the next claims from its publisher. With its own, the replication would stop at a conflict.
+    IF EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srrelid = '@extschema@.sequenced_message'::regclass) THEN
+        RETURN;
+    END IF;
+    -- A message without a context was not bound to its type, so another type could take its id.
+    FOR stored IN
+        SELECT t.sequence_name AS sequence, m.label AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.label AND t.sequence_name = m.message_type
+        WHERE m.sequence_instance_id IS NULL AND m.invalid ->> 'context' IS NULL
+          AND NOT @extschema@._inbox_is_substitute_id(m.idempotence_id)
+    LOOP
+        CONTINUE WHEN @extschema@._inbox_is_untyped(@extschema@._inbox_declaration(stored.sequence));
+        CONTINUE WHEN @extschema@._inbox_bind_to_type(stored.sequence, stored.type, stored.key);
+        -- That has happened, and the stored message is refused. These are the names of _inbox_bind_to_type().
+        FOREACH rival IN ARRAY @extschema@._inbox_due_types(ARRAY[stored.sequence]) LOOP
+            PERFORM @extschema@._inbox_delete_plain_claim(repeat(chr(1), 3) || rival, stored.key, true);
+        END LOOP;
+        PERFORM @extschema@._inbox_insert_plain_claim(repeat(chr(1), 3) || stored.type, stored.key);
+    END LOOP;
 END $$;
 $script$, '@extschema@', home),
 replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),

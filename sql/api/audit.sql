@@ -60,7 +60,9 @@ RETURNS TABLE (
     attempts integer, last_error text)
 LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT AS $$
 DECLARE
-    type text;
+    id1  text COLLATE "default" := inbox_lookup.id1;
+    id2  text COLLATE "default" := inbox_lookup.id2;
+    type text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
     RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(id1, id2) AS l;
@@ -113,7 +115,9 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    type text;
+    consumer   text COLLATE "default" := inbox_annotate.consumer;
+    message_id text COLLATE "default" := inbox_annotate.message_id;
+    type       text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);

@@ -36,7 +36,10 @@ BEGIN
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
-            (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
+            (m.state = 'WAITING' AND i.state <> 'OPEN' AND (
+                s.ordering = 'arrival' OR i.state = 'CLOSED' AND NOT i.closed_by_operator
+                OR (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) IS NULL),
+                'waits in an instance that has ended'),
             (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL AND (m.state = 'INCOMING' OR i.id IS NULL
                 OR m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)),
                 m.state || ', but inbox_next() cannot find it')

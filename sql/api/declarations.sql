@@ -164,11 +164,14 @@ RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
-    known    @extschema@.sequence_type;
-    declared @extschema@.sequence_type;
-    types    @extschema@.sequence_message_type[];
-    streamed text[];
-    instance @extschema@.sequence_instance;
+    sequence_name text COLLATE "default" := inbox_declare_sequence.sequence_name;
+    ordering      text COLLATE "default" := inbox_declare_sequence.ordering;
+    on_failure    text COLLATE "default" := inbox_declare_sequence.on_failure;
+    known         @extschema@.sequence_type;
+    declared      @extschema@.sequence_type;
+    types         @extschema@.sequence_message_type[];
+    streamed      text[] COLLATE "default";
+    instance      @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
         sequence_name, retention, messages, ordering, on_failure, expiry_grace);
@@ -226,6 +229,8 @@ COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
 CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
+DECLARE
+    sequence_name text COLLATE "default" := inbox_drop_sequence.sequence_name;
 BEGIN
     PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
     PERFORM @extschema@._inbox_require_read_committed();

@@ -16,8 +16,9 @@ $$;
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
+    access    text COLLATE "default" := inbox_grant.access;
     role      regrole;
-    privilege text;
+    privilege text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_text('role_name', role_name::text, 63);
     PERFORM @extschema@._inbox_check_text('access', access, 1000);

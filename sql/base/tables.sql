@@ -29,6 +29,8 @@
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
+--     A public function therefore declares them again with the default collation, or names that in each call.
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
 --     rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
@@ -251,12 +253,21 @@ CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_line
     ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
--- The next three belong to the views _inbox_due, _inbox_retries and _inbox_incoming.
-CREATE INDEX IF NOT EXISTS sequenced_message_queue ON @extschema@.sequenced_message (
-    message_type, (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
-    coalesce(leased_until, next_attempt_at), id) WHERE next_attempt_at IS NOT NULL;
-CREATE INDEX IF NOT EXISTS sequenced_message_retries ON @extschema@.sequenced_message (sequence_instance_id, position)
-    WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+-- The next five belong to the views at the top of ordering/lines.sql.
+CREATE INDEX IF NOT EXISTS sequenced_message_queues ON @extschema@.sequenced_message (
+    coalesce(invalid ->> 'consumer', message_type), (sequence_instance_id IS NULL),
+    (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
+    coalesce(leased_until, next_attempt_at), id)
+    WITH (fillfactor = 100)     -- a queue only grows at its end
+    WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_order
+    ON @extschema@.sequenced_message (sequence_instance_id, position, id)
+        WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_time
+    ON @extschema@.sequenced_message (sequence_instance_id, next_attempt_at)
+        WHERE (state <> 'FAILED' OR next_attempt_at IS NULL) IS FALSE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming_type
+    ON @extschema@.sequenced_message (message_type, sequence_instance_id) WHERE (state <> 'INCOMING') IS FALSE;
 CREATE INDEX IF NOT EXISTS sequenced_message_incoming
     ON @extschema@.sequenced_message (sequence_instance_id, coalesce(arrival_id, id))
         WHERE (state = 'INCOMING') IS TRUE;
@@ -273,6 +284,8 @@ DROP INDEX IF EXISTS @extschema@.sequenced_message_ended;     -- of 0.6.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
+DROP INDEX IF EXISTS @extschema@.sequenced_message_queue;     -- of 0.6.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_retries;
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
 COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
@@ -321,6 +334,8 @@ COMMENT ON INDEX @extschema@.sequenced_message_expiry IS
 COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message: the even numbers';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
-COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';
-COMMENT ON INDEX @extschema@.sequenced_message_retries IS 'the retries of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_queues IS 'what can be handed out, by its due time';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_order IS 'the retries of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_time IS 'the retries of an instance, by their due time';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming_type IS 'finds the instances with messages without a place';
 COMMENT ON INDEX @extschema@.sequenced_message_incoming IS 'messages without a place';

@@ -10,9 +10,14 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
-    name  text := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
-    known @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
-    delay interval;
+    consumer text COLLATE "default" := inbox_fail_attempt.consumer;
+    id       text COLLATE "default" := inbox_fail_attempt.id;
+    context  text COLLATE "default" := inbox_fail_attempt.context;
+    error    text COLLATE "default" := inbox_fail_attempt.error;
+    type     text COLLATE "default" := inbox_fail_attempt.type;
+    name     text COLLATE "default" := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
+    known    @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
+    delay    interval;
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     result := 'ignored';

@@ -5,8 +5,10 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, contex
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
-    declared @extschema@.sequence_type;
-    instance bigint;
+    sequence_name text COLLATE "default" := inbox_sequence.sequence_name;
+    context_id    text COLLATE "default" := inbox_sequence.context_id;
+    declared      @extschema@.sequence_type;
+    instance      bigint;
 BEGIN
     PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
     SELECT i.id INTO instance
@@ -140,7 +142,9 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    known text;
+    consumer   text COLLATE "default" := inbox_release.consumer;
+    message_id text COLLATE "default" := inbox_release.message_id;
+    known      text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);

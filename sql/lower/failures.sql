@@ -55,8 +55,11 @@ RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
-    declared @extschema@.sequence_type;
-    instance @extschema@.sequence_instance;
+    message_type   text COLLATE "default" := inbox_fail.message_type;
+    idempotence_id text COLLATE "default" := inbox_fail.idempotence_id;
+    error          text COLLATE "default" := inbox_fail.error;
+    declared       @extschema@.sequence_type;
+    instance       @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
@@ -108,7 +111,8 @@ BEGIN
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
         AND @extschema@._inbox_fail(
-            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
+            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL,
+            error COLLATE "default", retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';

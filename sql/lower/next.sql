@@ -91,10 +91,10 @@ BEGIN
     IF consumers IS NULL THEN
         types := ARRAY(
             WITH RECURSIVE type (name) AS (
-                (SELECT m.message_type FROM @extschema@._inbox_due m ORDER BY 1, m.queue LIMIT 1)
+                (SELECT m.queued_under FROM @extschema@._inbox_due m ORDER BY 1 LIMIT 1)
                 UNION ALL
-                SELECT (SELECT m.message_type FROM @extschema@._inbox_due m WHERE m.message_type > t.name
-                    ORDER BY 1, m.queue LIMIT 1)
+                SELECT (SELECT m.queued_under FROM @extschema@._inbox_due m WHERE m.queued_under > t.name
+                    ORDER BY 1 LIMIT 1)
                 FROM type t WHERE t.name IS NOT NULL)
             SELECT t.name FROM type t);
     END IF;
@@ -102,19 +102,22 @@ BEGIN
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, q.queue, (
-                SELECT m.due_at FROM @extschema@._inbox_due m WHERE m.message_type = name AND m.queue = q.queue
+            SELECT name, p.is_plain, q.queue, (
+                SELECT m.due_at FROM @extschema@._inbox_due m
+                WHERE m.queued_under = name AND m.is_plain = p.is_plain AND m.queue = q.queue
                 ORDER BY 1 LIMIT 1) AS due
-            FROM unnest(types) AS name CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            FROM unnest(types) AS name CROSS JOIN unnest('{true,false}'::boolean[]) AS p (is_plain)
+            CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            WHERE NOT p.is_plain OR consumers IS NULL OR name = ANY (consumers)
             ORDER BY q.queue = 'FAILED', due) AS t
         CROSS JOIN LATERAL (
             SELECT m.id, m.instance, m.state FROM @extschema@._inbox_due m
-            WHERE t.due IS NOT NULL AND m.message_type = t.name AND m.queue = t.queue
+            WHERE t.due IS NOT NULL AND m.queued_under = t.name AND m.is_plain = t.is_plain AND m.queue = t.queue
               AND m.due_at <= CASE t.queue WHEN 'FAILED' THEN now ELSE 'infinity' END
               AND (m.state <> 'FAILED' OR m.next_attempt_at <= now)
             ORDER BY m.due_at, m.id
             OFFSET 0) AS m      -- a join would lose the order
-        WHERE consumers IS NULL OR t.name = ANY (consumers) AND m.instance IS NULL
+        WHERE consumers IS NULL OR t.is_plain
             OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
     LOOP
         CONTINUE WHEN candidate.instance = ANY (seen);
@@ -148,8 +151,9 @@ RETURNS TABLE (
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off AS $$
 #variable_conflict use_column
 DECLARE
-    home    @extschema@.sequence_instance;
-    message @extschema@.sequenced_message;
+    consumers text[] COLLATE "default" := inbox_next.consumers;
+    home      @extschema@.sequence_instance;
+    message   @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
     IF instance IS NULL THEN

@@ -63,11 +63,14 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     OUT message_id bigint, OUT released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
+    message_type   text COLLATE "default" := _inbox_receive.message_type;
+    idempotence_id text COLLATE "default" := _inbox_receive.idempotence_id;
+    context_id     text COLLATE "default" := _inbox_receive.context_id;
+    message        @extschema@.sequenced_message := @extschema@._inbox_new_message(
         message_type, idempotence_id, position, message_key, headers);
-    declared @extschema@.sequence_type;
-    verdict  record;
-    accepted record;
+    declared       @extschema@.sequence_type;
+    verdict        record;
+    accepted       record;
 BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
@@ -93,6 +96,12 @@ BEGIN
     ELSE
         verdict := @extschema@._inbox_admit(
             declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        -- This level knows no pause. In an instance that has ended, its messages never wait, not even for a READY one.
+        IF verdict.decision = 'buffered' AND @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            verdict.decision := 'rejected';
+            verdict.rejected_because := 'instance_ended';
+            verdict.reason := @extschema@._inbox_ended_reason(verdict.reason);
+        END IF;
         decision := replace(verdict.decision, 'incoming', 'buffered');
     END IF;
     IF decision = 'duplicate' THEN
@@ -118,12 +127,15 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
 RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
-    size      integer := @extschema@._inbox_check_batch(
+    message_types   text[] COLLATE "default" := inbox_receive_batch.message_types;
+    idempotence_ids text[] COLLATE "default" := inbox_receive_batch.idempotence_ids;
+    context_ids     text[] COLLATE "default" := inbox_receive_batch.context_ids;
+    size            integer := @extschema@._inbox_check_batch(
         idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
-    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
-    instances bigint[];
-    sequences text[];
-    rest      integer[];
+    results         boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances       bigint[];
+    sequences       text[] COLLATE "default";
+    rest            integer[];
 BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)

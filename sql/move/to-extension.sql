@@ -39,3 +39,4 @@ END $$;
 @include sql/extension.list
 @include sql/move/owner-after.sql
 @include sql/extension/access.sql
+@include sql/upgrade/rows.sql

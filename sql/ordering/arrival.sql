@@ -36,6 +36,85 @@ BEGIN
         WHERE l.id = instance);
 END $$;
 
+-- Returns the messages that are in line directly ahead of a place and directly behind it. Dead letters do not count.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_neighbours(line bigint, place bigint, OUT ahead bigint, OUT behind bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT (array_agg(n.id ORDER BY n.position DESC) FILTER (WHERE n.position < place))[1],
+        (array_agg(n.id ORDER BY n.position) FILTER (WHERE n.position > place))[1]
+    INTO ahead, behind
+    FROM (
+        SELECT r.id, r.position FROM @extschema@._inbox_retries r WHERE r.instance = line
+        UNION ALL
+        SELECT m.* FROM unnest('{READY,WAITING}'::text[]) AS s CROSS JOIN LATERAL (
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position < place ORDER BY 2 DESC LIMIT 1)
+            UNION ALL
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position > place ORDER BY 2 LIMIT 1)) AS m) AS n;
+END $$;
+
+-- Whether a stored message is one that an operator has retried, and has arrived later than the given arrival.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_later_retry(stored bigint, arrival bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = stored AND m.forgiven_attempts > 0 AND coalesce(m.arrival_id, m.id) > arrival);
+END $$;
+
+-- Moves the dead letters of a line to its end, together with the retried ones that are there already, and sorts them by
+-- arrival. None of them is READY afterwards. Expects the instance to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_dead_letters(line bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first_place bigint := @extschema@._inbox_end_of_line(line);
+    last_other  bigint;
+    sorted      bigint[];
+BEGIN
+    SELECT coalesce(max(m.position), 0) INTO last_other FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = line AND m.forgiven_attempts = 0
+      AND (m.state IN ('READY', 'WAITING') OR m.next_attempt_at IS NOT NULL);
+    sorted := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = line AND m.state <> 'SKIPPED' AND m.position IS NOT NULL
+          AND (m.position > last_other OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+        ORDER BY coalesce(m.arrival_id, m.id));
+    FOR i IN 1 .. cardinality(sorted) LOOP
+        UPDATE @extschema@.sequenced_message m SET position = first_place + i - 1,
+            state = CASE m.state WHEN 'READY' THEN 'WAITING' ELSE m.state END,
+            next_attempt_at = CASE m.state WHEN 'FAILED' THEN m.next_attempt_at END
+        WHERE m.id = sorted[i];
+    END LOOP;
+END $$;
+
+-- Returns the place for a retried dead letter that has held nothing back. The line has gone on without it, so it goes
+-- to the end, but ahead of retried ones that have arrived after it. When that needs room, all dead letters get their
+-- places at once, so that the next retries find theirs free. Expects the instance to be locked, and locks records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rejoin_line(dead @extschema@.sequenced_message) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    line        bigint := dead.sequence_instance_id;
+    arrival     bigint := coalesce(dead.arrival_id, dead.id);
+    end_of_line bigint := @extschema@._inbox_end_of_line(line);
+    around      record := @extschema@._inbox_neighbours(line, dead.position);
+BEGIN
+    IF dead.position IS NULL THEN     -- its instance was closed
+        RETURN end_of_line;
+    ELSIF NOT @extschema@._inbox_is_later_retry(around.ahead, arrival)
+        AND (around.behind IS NULL OR @extschema@._inbox_is_later_retry(around.behind, arrival))
+    THEN
+        -- Its old place fits. If that is the first one now, the former head has to wait.
+        UPDATE @extschema@.sequenced_message m SET state = 'WAITING', next_attempt_at = NULL
+        WHERE m.id = around.behind AND (m.state = 'READY' AND around.ahead IS NULL) IS TRUE;
+        RETURN dead.position;
+    ELSIF NOT @extschema@._inbox_is_later_retry((@extschema@._inbox_neighbours(line, end_of_line)).ahead, arrival) THEN
+        RETURN end_of_line;
+    END IF;
+    PERFORM @extschema@._inbox_sort_dead_letters(line);
+    RETURN (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.id = dead.id);
+END $$;
+
 -- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
 -- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
@@ -102,7 +181,12 @@ BEGIN
                 HAVING count(*) < 2 AND bool_and(m.state = 'READY') IS NOT FALSE
                 UNION ALL
                 SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
-                    CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
+                    CASE declared.on_failure     -- a failure holds others back only if it has a place
+                        WHEN 'skip' THEN (
+                            SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = o.id
+                            ORDER BY 1 LIMIT 1)
+                        ELSE o.last_failed
+                    END IS NOT NULL
                 FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
                 LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
         WHERE p.holds_back OR NOT will_process;

@@ -93,6 +93,31 @@ BEGIN
     RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
 END $$;
 
+-- Whether a message of this type may run once the READY and WAITING messages of an instance are processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_follow_stored(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    first  bigint := @extschema@._inbox_first_of_type(declared, instance, type);
+    rule   @extschema@.sequence_message_type;
+    passed text[];
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    passed := @extschema@._inbox_passed_types(instance, rule.predecessors) || ARRAY(
+        SELECT p.type FROM unnest(rule.predecessors) AS p (type)
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state IN ('READY', 'WAITING')
+              AND (m.message_type = p.type) IS TRUE     -- not through the index of the type
+            LIMIT 1));
+    RETURN (rule.release_condition IS NULL
+            OR @extschema@._inbox_condition_holds(rule.release_condition, jsonb_object(passed, passed)))
+        AND NOT EXISTS (     -- with keepOrder, it would wait for this failure, unless that is its own
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.id = first AND (m.state = 'FAILED' AND m.idempotence_id <> key) IS TRUE);
+END $$;
+
 -- Returns the waiting messages whose turn has come.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(
     declared @extschema@.sequence_type, instance bigint, is_recording boolean)

@@ -22,6 +22,24 @@ BEGIN
     END;
 END $$;
 
+-- Whether a message that has to wait may run once the READY and WAITING messages are processed. An instance that was
+-- cut off lets it wait then, because it has come in order: its predecessors were only stored instead of handled, as
+-- during a pause. Expects such an instance, locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_stores(instance.id, 'READY') AND CASE declared.ordering
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_follow_stored(declared, instance.id, type, key)
+        WHEN 'position' THEN @extschema@._inbox_position_follows_stored(declared, instance, place)
+        ELSE false
+    END;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ended_reason(wait text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the message ' || wait;
+
 -- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
 -- goes to the end of the line. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
@@ -56,10 +74,12 @@ BEGIN
         reason := NULL;
     ELSIF rejected_because IS NOT NULL THEN
         decision := 'rejected';
-    ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
+    ELSIF @extschema@._inbox_was_cut_off(instance)
+        AND NOT @extschema@._inbox_follows_stored(declared, instance, type, key, place)
+    THEN
         decision := 'rejected';
         rejected_because := 'instance_ended';
-        reason := format('the sequence instance has already ended, and the message %s', reason);
+        reason := @extschema@._inbox_ended_reason(reason);
     ELSE
         decision := 'buffered';
     END IF;
@@ -146,6 +166,29 @@ BEGIN
         WHERE m.sequence_instance_id = instance AND m.state = 'SKIPPED' LIMIT 20);
 END $$;
 
+-- Turns the waiting messages of an instance that has ended into dead letters. Expects the instance to be locked, and
+-- locks their claims and records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reject_waiting(
+    declared @extschema@.sequence_type, instance bigint, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    waiting record;
+BEGIN
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
+    END LOOP;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
+        last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+END $$;
+
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
@@ -174,6 +217,10 @@ BEGIN
         RETURN true;
     ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
+    ELSIF has_stored AND declared.ordering <> 'arrival' AND @extschema@._inbox_was_cut_off(instance) THEN
+        -- What they waited for has failed (see _inbox_follows_stored), and this instance does not expire again.
+        PERFORM @extschema@._inbox_reject_waiting(
+            declared, instance.id, @extschema@._inbox_ended_reason('waits for one that has failed'));
     END IF;
     RETURN false;
 END $$;
@@ -199,21 +246,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    expiry  timestamptz := now + declared.retention;     -- a stream was to be kept for ever
-    waiting record;
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + declared.retention;     -- a stream was to be kept for ever
 BEGIN
-    FOR waiting IN
-        SELECT m.message_type AS type, m.idempotence_id AS key
-        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-    LOOP
-        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
-    END LOOP;
-    UPDATE @extschema@.sequenced_message m SET
-        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
-        last_error = coalesce(m.last_error, reason),
-        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
-    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+    PERFORM @extschema@._inbox_reject_waiting(declared, instance, reason);
     IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
         UPDATE @extschema@.sequenced_message m SET position = NULL
         WHERE m.sequence_instance_id = instance AND m.state <> 'READY';

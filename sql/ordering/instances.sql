@@ -142,6 +142,10 @@ BEGIN
     END IF;
 END $$;
 
+-- Whether an instance has ended before it was complete. It then rejects messages whose predecessors are missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_cut_off(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT (instance).state = 'EXPIRED' OR (instance).closed_by_operator $$;
+
 -- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)

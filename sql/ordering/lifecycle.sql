@@ -41,7 +41,7 @@ BEGIN
             message.last_error := reason;
             PERFORM @extschema@._inbox_delete_claim(
                 declared, message.message_type, message.idempotence_id, instance.id);
-        ELSIF decision = 'buffered' THEN
+        ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
             instance := @extschema@._inbox_reopen(declared, instance);
         ELSIF decision = 'process' THEN
             instance := @extschema@._inbox_open_line(declared, instance);
@@ -104,26 +104,52 @@ BEGIN
     RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
 END $$;
 
--- Settles up to this many INCOMING messages of a sequence. Locks their instances, and skips locked ones.
+-- Settles up to this many INCOMING messages of an instance, and returns their number. Locks the instance, or does
+-- nothing if another transaction has.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
+    declared @extschema@.sequence_type, line bigint, at_most integer)
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    incoming bigint[];
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = line AND (i.name = declared.name) IS TRUE
+    FOR NO KEY UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN 0;
+    END IF;
+    incoming := @extschema@._inbox_first_incoming(line, at_most);
+    PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
+    RETURN cardinality(incoming);
+END $$;
+
+-- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
+-- their instances, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
-    declared @extschema@.sequence_type, contexts text[], at_most integer)
+    declared @extschema@.sequence_type, types text[], contexts text[], at_most integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    line     bigint := 0;
-    incoming bigint[];
+    line bigint := 0;
 BEGIN
+    IF contexts IS NOT NULL THEN
+        FOR line IN
+            SELECT l.id FROM unnest(contexts) AS c (context) CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@._inbox_line o
+                WHERE o.name = declared.name AND o.context_id = c.context AND o.has_incoming LIMIT 1) AS l
+        LOOP
+            at_most := at_most - @extschema@._inbox_try_settle(declared, line, at_most);
+            EXIT WHEN at_most = 0;
+        END LOOP;
+        RETURN;
+    END IF;
     WHILE at_most > 0 LOOP
-        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
-        LIMIT 1;
-        EXIT WHEN NOT FOUND;
-        PERFORM FROM @extschema@.sequence_instance i
-        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
-        FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        incoming := @extschema@._inbox_first_incoming(line, at_most);
-        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
-        at_most := at_most - cardinality(incoming);
+        SELECT min((
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m
+            WHERE m.message_type = t.name AND m.instance > line ORDER BY 1 LIMIT 1))
+        INTO line FROM unnest(types) AS t (name);
+        EXIT WHEN line IS NULL;
+        at_most := at_most - @extschema@._inbox_try_settle(declared, line, at_most);
     END LOOP;
 END $$;
 
@@ -150,7 +176,7 @@ BEGIN
     ELSIF declared.ordering = 'arrival' AND declared.on_failure = 'skip'
         AND @extschema@._inbox_is_dead(message.state, message.next_attempt_at)
     THEN
-        place := NULL;     -- the line has gone on without it
+        place := @extschema@._inbox_rejoin_line(message);
     END IF;
 
     verdict := @extschema@._inbox_decide(
@@ -164,25 +190,41 @@ BEGIN
             state = 'WAITING', position = verdict.place, next_attempt_at = NULL, rejected = false,
             rejected_because = NULL, state_changed_at = now
         WHERE m.id = message.id;
-        PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        IF NOT @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        END IF;
     END IF;
     IF verdict.decision = 'process' THEN
         PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
             NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
+    ELSIF declared.ordering = 'arrival' THEN     -- if the line was sorted, it may have another head
+        PERFORM @extschema@._inbox_release_successors(declared, verdict.instance);
     END IF;
     RETURN 'requeued';
 END $$;
 
--- Returns the retries of these instances that are due, in order, and at most 100 of each.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[]) RETURNS bigint[]
+-- Returns due retries of these instances, in order: up to this many in all, but at least one of each. A line can have
+-- any number that are not due, so it reads only the first ones and those that have been due the longest.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[], at_most integer DEFAULT 100)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     RETURN ARRAY(
-        SELECT r.id FROM (SELECT DISTINCT unnest(instances)) AS i (id) CROSS JOIN LATERAL (
-            SELECT o.id FROM @extschema@._inbox_retries o WHERE o.instance = i.id AND (o.next_attempt_at <= now) IS TRUE
-            ORDER BY o.position, o.id + 0 LIMIT 100) AS r);
+        SELECT r.id
+        FROM (
+            SELECT d.id, greatest(at_most / count(*) OVER (), 1) AS share
+            FROM (SELECT DISTINCT unnest(instances)) AS d (id)) AS i
+        CROSS JOIN LATERAL (
+            SELECT f.id, f.position FROM (
+                SELECT o.id, o.position, o.next_attempt_at FROM @extschema@._inbox_retries o WHERE o.instance = i.id
+                ORDER BY o.position, o.id LIMIT i.share) AS f
+            WHERE f.next_attempt_at <= now
+            UNION (
+                SELECT o.id, o.position FROM @extschema@._inbox_retries_by_time o
+                WHERE o.instance = i.id AND o.next_attempt_at <= now ORDER BY o.next_attempt_at LIMIT i.share)
+            ORDER BY 2, 1 LIMIT i.share) AS r);
 END $$;
 
 -- Requeues retries. Those that the sequence rejects become dead letters. Expects their instances to be locked.
@@ -284,6 +326,9 @@ BEGIN
     message.position := stand.place;
     message.rejected_because := stand.rejected_because;
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
+    IF known.invalid ->> 'consumer' <> declared.name THEN     -- another sequence has declared its type since
+        message.invalid := known.invalid || jsonb_build_object('consumer', declared.name);
+    END IF;
     PERFORM @extschema@._inbox_store_message(message, payload);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_end_lease(instance.id, NULL);

@@ -6,23 +6,25 @@ LANGUAGE sql IMMUTABLE AS $$ SELECT state = 'FAILED' AND next_attempt_at IS NULL
 
 -- What can be handed out or decided, in one queue for each state and one for leases. A lease moves the due time. READY
 -- and INCOMING messages are due whatever the clock says, so their time only orders them. A READY message behind the
--- head has no next_attempt_at and is not here, except for a former head that was overtaken.
+-- head has no next_attempt_at and is not here, although a former head may be.
+--
+-- Each type has its own queues, apart from those of a plain consumer with the same name. An invalid message can have
+-- any type, so it is queued under the name of its consumer. Thus no consumer meets the messages of another.
 CREATE OR REPLACE VIEW @extschema@._inbox_due AS
 SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next_attempt_at,
     CASE WHEN m.leased_until IS NOT NULL OR m.leased_alone THEN 'LEASED' ELSE m.state END AS queue,
-    coalesce(m.leased_until, m.next_attempt_at) AS due_at
+    coalesce(m.leased_until, m.next_attempt_at) AS due_at,
+    coalesce(m.invalid ->> 'consumer', m.message_type) AS queued_under,
+    m.sequence_instance_id IS NULL AS is_plain
 FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
 
--- Returns the message types that due messages of these sequences and plain consumers can have.
+-- Returns the names under which the messages of these sequences and plain consumers are queued.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT unnest(consumers)
-        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-              AND (m.next_attempt_at IS NULL) < true);
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers));
 END $$;
 
 -- With IS TRUE, the next two conditions only match their own indexes.
@@ -34,6 +36,15 @@ CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
 SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
 FROM @extschema@.sequenced_message m
 WHERE (m.state = 'INCOMING') IS TRUE;
+
+-- The same rows, for searches by other keys. With IS FALSE, they only match their own indexes, too.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries_by_time AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'FAILED' OR m.next_attempt_at IS NULL) IS FALSE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming_by_type AS
+SELECT m.message_type, m.sequence_instance_id AS instance FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'INCOMING') IS FALSE;
 
 -- A poll writes its lease only into the READY messages and the last message of a run. This view has the last ones,
 -- whose leases also cover the WAITING messages before them.
@@ -107,8 +118,13 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    since timestamptz := least(clock_timestamp(), due_since);
+    since        timestamptz := least(clock_timestamp(), due_since);
+    former_heads bigint[];
 BEGIN
+    IF NOT are_heads THEN
+        former_heads := ARRAY(
+            SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id));
+    END IF;
     UPDATE @extschema@.sequenced_message m SET
         state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
         next_attempt_at = CASE WHEN are_heads THEN since END,
@@ -119,6 +135,10 @@ BEGIN
     WHERE m.id = ANY (messages);
     IF NOT are_heads THEN
         PERFORM @extschema@._inbox_promote_heads(instances);
+        -- Each poll would read those that were overtaken.
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL
+        WHERE m.id = ANY (former_heads)
+          AND m.id <> (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = m.sequence_instance_id);
     END IF;
     PERFORM @extschema@._inbox_notify(instances);
 END $$;

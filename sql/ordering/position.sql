@@ -200,6 +200,34 @@ BEGIN
         WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
 END $$;
 
+-- Whether a place is reached once the READY and WAITING messages are processed. Expects an instance that was cut off:
+-- there, a message only waits if its own place is reached.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    missing int8multirange := multirange(int8range(instance.next_position, place))
+        - @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    holder  text;
+BEGIN
+    WHILE NOT isempty(missing) LOOP
+        place := upper(missing) - 1;
+        SELECT s INTO holder
+        FROM unnest(ARRAY['WAITING', 'READY', 'SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = place AND NOT m.rejected
+              AND (s <> 'FAILED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+            LIMIT 1);
+        IF NOT FOUND OR holder = 'WAITING' THEN
+            RETURN FOUND;
+        END IF;
+        missing := missing - multirange(int8range(place, place + 1));
+    END LOOP;
+    RETURN true;
+END $$;
+
 -- An instance is complete when one of its final types has passed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint)
 RETURNS boolean

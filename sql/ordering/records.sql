@@ -178,11 +178,11 @@ BEGIN
     END IF;
     -- With on_failure => 'skip', a failure that nothing will retry does not block either.
     RETURN passed || ARRAY(
-        SELECT m.message_type
-        FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        SELECT m.message_type FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-          AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)
-          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) AND NOT m.rejected
+              AND m.message_type = ANY (types)) IS TRUE
+          AND (     -- this is checked first, so that other sequences read no failure
+              SELECT s.on_failure FROM @extschema@.sequence_type s
+              WHERE s.name = (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = instance)) = 'skip');
 END $$;

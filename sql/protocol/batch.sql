@@ -277,7 +277,8 @@ RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
     results boolean[] := @extschema@._inbox_deliver_batch(
-        'take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+        'take', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
 BEGIN
     PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
     RETURN results;
@@ -293,7 +294,8 @@ RETURNS boolean[]
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 BEGIN
     RETURN @extschema@._inbox_deliver_batch(
-        'put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+        'put', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
     'does inbox_put() for many messages; returns one value for each id, in the same order';

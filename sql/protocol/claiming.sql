@@ -101,6 +101,11 @@ BEGIN
             RETURN 'buffered';
         END IF;
         instance := @extschema@._inbox_open_line(declared, instance);
+        IF @extschema@._inbox_was_cut_off(instance) THEN
+            -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
+            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+            instance := @extschema@._inbox_lock_instance(instance.id);
+        END IF;
     ELSIF intent <> 'take' THEN
         instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
     END IF;

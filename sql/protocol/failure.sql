@@ -171,8 +171,8 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer, id, context, payload, type, position, message_key, headers, payload_text,
-        CASE WHEN sqlstate IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
+        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
+        CASE WHEN sqlstate COLLATE "default" IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
         error, max_attempts, backoff);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(
@@ -190,7 +190,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
     PERFORM @extschema@._inbox_check_delay('delay', delay);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer, id, context, payload, type, position, message_key, headers, payload_text,
+        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
         'postponement', NULL, NULL, delay);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS

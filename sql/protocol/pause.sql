@@ -3,11 +3,14 @@
 -- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_pause.consumer;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
-    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = inbox_pause.consumer) AND NOT EXISTS (
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = consumer) AND NOT EXISTS (
         SELECT FROM @extschema@.sequenced_message m
-        WHERE m.message_type = inbox_pause.consumer AND num_nulls(m.sequence_instance_id) = 1)
+        WHERE m.message_type = consumer AND num_nulls(m.sequence_instance_id) = 1)
     THEN
         IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
             RAISE WARNING USING
@@ -16,7 +19,7 @@ BEGIN
                 HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
         END IF;
     END IF;
-    INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (consumer) ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_pause IS
@@ -27,8 +30,9 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boole
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
 DECLARE
-    now   timestamptz := clock_timestamp();
-    since timestamptz;
+    consumer text COLLATE "default" := inbox_resume.consumer;
+    now      timestamptz := clock_timestamp();
+    since    timestamptz;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)

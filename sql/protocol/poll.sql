@@ -2,16 +2,18 @@
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the heads, retries and plain messages in these queues that have been due the longest.
+-- Returns the messages that have been due the longest: plain ones, and the heads and retries of lines, each from their
+-- queues. The search starts at the due time "since", and returns that of the first message for the next search. While a
+-- snapshot is held, the index has entries of all messages that were processed, and a poll should pass them only once.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
-    consumer text, types text[], contexts text[], queues text[], at_most bigint)
-RETURNS bigint[]
+    consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
+    INOUT since timestamptz, OUT messages bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     IF contexts IS NOT NULL THEN
-        RETURN ARRAY(
+        messages := ARRAY(
             SELECT d.id
             FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
             CROSS JOIN LATERAL (
@@ -20,45 +22,54 @@ BEGIN
             CROSS JOIN LATERAL (
                 SELECT l.head AS id FROM @extschema@._inbox_line l WHERE l.id = i.id
                 UNION ALL (
-                    SELECT r.id FROM @extschema@._inbox_retries r
-                    WHERE r.instance = i.id AND (r.next_attempt_at <= now) IS TRUE
-                    ORDER BY r.position LIMIT 1)) AS m
+                    SELECT r.id FROM @extschema@._inbox_retries_by_time r
+                    WHERE r.instance = i.id AND r.next_attempt_at <= now ORDER BY r.next_attempt_at LIMIT 1)) AS m
             CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
-            WHERE (d.queue = ANY (queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            WHERE (d.queue = ANY (line_queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
             ORDER BY d.due_at, d.id LIMIT at_most);
+        RETURN;
     END IF;
-    RETURN ARRAY(
-        SELECT d.id
-        FROM unnest(types) AS t (name) CROSS JOIN unnest(queues) AS q (name)
+    SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
+    FROM (
+        SELECT d.id, d.due_at
+        FROM (
+            SELECT consumer, true, unnest(plain_queues)
+            UNION ALL
+            SELECT t.name, false, unnest(line_queues) FROM unnest(types) AS t (name)) AS q (name, is_plain, queue)
         CROSS JOIN LATERAL (
             SELECT o.id, o.due_at FROM @extschema@._inbox_due o
-            WHERE o.message_type = t.name AND o.queue = q.name
-              AND o.due_at <= CASE q.name WHEN 'READY' THEN 'infinity' ELSE now END
-              AND CASE WHEN o.instance IS NULL THEN t.name = consumer ELSE (
+            WHERE o.queued_under = q.name AND o.is_plain = q.is_plain AND o.queue = q.queue
+              AND o.due_at BETWEEN since AND CASE q.queue WHEN 'READY' THEN 'infinity' ELSE now END
+              AND (q.is_plain OR (
                   SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
-                  WHERE l.id = o.instance)
-              END
+                  WHERE l.id = o.instance))
             ORDER BY o.due_at, o.id LIMIT at_most) AS d
-        ORDER BY d.due_at, d.id LIMIT at_most);
+        ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
--- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It requeues
--- the retries that it meets, and looks further if other transactions have the first messages.
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
+-- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
+-- may return, or 100 if that is more: later polls do the rest. For "since", see _inbox_due_messages().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
-    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer)
-RETURNS bigint[]
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
+    INOUT since timestamptz, OUT heads bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    reach   bigint := at_most;
-    now     timestamptz;
-    due     bigint[];
-    heads   bigint[];
-    retries bigint[];
-    lines   bigint[];
-    tried   bigint[] := '{}';
+    reach         bigint := at_most;
+    requeues_left integer := greatest(at_most, 100);
+    line_queues   text[] := queues;
+    now           timestamptz;
+    search        record;
+    due           bigint[];
+    retries       bigint[];
+    lines         bigint[];
+    requeued      bigint[];
+    tried         bigint[] := '{}';
 BEGIN
     LOOP
-        due := @extschema@._inbox_due_messages(consumer, types, contexts, queues, reach);
+        search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
+        since := search.since;
+        due := search.messages;
         heads := NULL;
         EXIT WHEN due = '{}';
         now := clock_timestamp();
@@ -87,32 +98,39 @@ BEGIN
             END
             LIMIT at_most) AS h;
         IF retries IS NOT NULL THEN
-            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(lines));
+            requeued := @extschema@._inbox_due_retries(lines, requeues_left);
+            PERFORM @extschema@._inbox_try_requeue(declared, requeued);
             tried := tried || retries;
+            requeues_left := requeues_left - greatest(cardinality(requeued), 1);
+            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+                line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
+            END IF;
         ELSE
             EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
             reach := reach * 4;
         END IF;
     END LOOP;
-    RETURN coalesce(heads, '{}');
+    heads := coalesce(heads, '{}');
 END $$;
 
 -- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
--- a suspect, to be delivered alone. If that lease expires too, it has failed.
+-- a suspect, to be delivered alone. If that lease expires too, it has failed. One poll records up to 100 such
+-- failures. The oldest lease has been expired "since" this time.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
-    backoff interval)
+    backoff interval, since timestamptz)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     suspect bigint;
     message @extschema@.sequenced_message;
 BEGIN
-    LOOP
-        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1))[1];
-        EXIT WHEN suspect IS NULL;
+    FOR failures IN 1 .. 100 LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
-        EXIT WHEN message.leased_until IS NULL OR NOT message.leased_alone;
+        IF message.leased_until IS NULL OR NOT message.leased_alone THEN
+            RETURN suspect;
+        END IF;
         PERFORM @extschema@._inbox_fail_claimed(
             CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
             @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
@@ -120,11 +138,11 @@ BEGIN
             'the lease expired: the consumer crashed while it handled the message, or never took it',
             max_attempts, backoff);
     END LOOP;
-    RETURN suspect;
+    RETURN NULL;
 END $$;
 
 -- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
--- the waiting ones at the next positions. Expects the instances to be locked.
+-- the waiting ones that are next. Expects the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -159,11 +177,13 @@ BEGIN
         UNION ALL
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
-                o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+                o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
             FROM @extschema@.sequenced_message o
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
             LIMIT at_most) AS w
-        WHERE w.after = h.position AND (     -- a forced message releases nothing
+        -- The places of an arrival line may have gaps.
+        WHERE (w.after = h.position OR declared.ordering = 'arrival' AND w.position > h.position)
+          AND (     -- a forced message releases nothing
             SELECT coalesce(
                     l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
@@ -182,12 +202,14 @@ RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    types   text[] := @extschema@._inbox_due_types(ARRAY[name]);
+    types   text[] := CASE WHEN declared.name IS NOT NULL THEN @extschema@._inbox_due_types(ARRAY[name]) END;
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
     leased  bigint[] := '{}';
     room    bigint := 16777216;
+    since   timestamptz := '-infinity';
     facts   record;
+    locked  record;
     heads   bigint[];
     runs    record;
     fitting integer;
@@ -195,19 +217,24 @@ DECLARE
     until   timestamptz;
 BEGIN
     SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
-        (SELECT true FROM @extschema@._inbox_incoming m ORDER BY m.instance, m.arrival LIMIT 1) AS has_incoming,
         EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
-            SELECT d.due_at FROM @extschema@._inbox_due d WHERE d.message_type = t.type AND d.queue = 'LEASED'
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m WHERE m.message_type = t.type
             ORDER BY 1 LIMIT 1
-        ) <= now) AS has_suspects
+        ) IS NOT NULL) AS has_incoming,
+        (SELECT min((
+            SELECT d.due_at FROM @extschema@._inbox_due d
+            WHERE d.queued_under = q.under AND d.is_plain = q.is_plain AND d.queue = 'LEASED' AND d.due_at <= now
+            ORDER BY 1 LIMIT 1))
+         FROM (SELECT name, true UNION ALL SELECT unnest(types), false) AS q (under, is_plain)) AS expired_since
     INTO facts;
     IF facts.is_paused THEN
         RETURN leased;
-    ELSIF facts.has_incoming AND declared.name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
+    ELSIF facts.has_incoming THEN
+        PERFORM @extschema@._inbox_settle_some(declared, types, contexts, greatest(at_most, 100));
     END IF;
-    IF facts.has_suspects THEN
-        heads := ARRAY[@extschema@._inbox_lock_suspect(declared, name, types, contexts, max_attempts, backoff)];
+    IF facts.expired_since IS NOT NULL THEN
+        heads := ARRAY[@extschema@._inbox_lock_suspect(
+            declared, name, types, contexts, max_attempts, backoff, facts.expired_since)];
         until := clock_timestamp() + lease;
         UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = heads[1];
         IF FOUND THEN
@@ -215,7 +242,9 @@ BEGIN
         END IF;
     END IF;
     FOR round IN 1 .. 2 LOOP
-        heads := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted);
+        locked := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted, since);
+        since := locked.since;
+        heads := locked.heads;
         EXIT WHEN heads = '{}';
         runs := @extschema@._inbox_runs(
             declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1);
@@ -247,8 +276,10 @@ RETURNS TABLE (
     attempts integer, alone boolean, message_id bigint)
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
+    consumer   text COLLATE "default" := inbox_poll.consumer;
+    contexts   text[] COLLATE "default" := inbox_poll.contexts;
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
+    no_type    text COLLATE "default" := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     leased     bigint[];
 BEGIN

@@ -96,16 +96,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
     message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, CASE
+        declared, consumer COLLATE "default", id, context, CASE
             WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
         END,
         type, position, message_key, headers);
 BEGIN
     RETURN @extschema@._inbox_guard_commit(
-        @extschema@._inbox_deliver('take', declared, consumer, context, message, bytes));
+        @extschema@._inbox_deliver('take', declared, consumer COLLATE "default", context, message, bytes));
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
@@ -115,15 +115,16 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
 RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
 BEGIN
     IF NOT @extschema@._inbox_has_payload(payload, payload_text) THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    RETURN @extschema@._inbox_deliver('put', declared, consumer, context,
+    RETURN @extschema@._inbox_deliver('put', declared, consumer COLLATE "default", context,
         @extschema@._inbox_delivery(
-            declared, consumer, id, context, bytes IS NULL, type, position, message_key, headers), bytes);
+            declared, consumer COLLATE "default", id, context, bytes IS NULL, type, position, message_key, headers),
+        bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';

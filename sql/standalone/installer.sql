@@ -64,6 +64,7 @@ BEGIN
 @include sql/install/foreign.sql
 @include sql/standalone.list
 @include sql/standalone/access.sql
+@include sql/upgrade/rows.sql
 $script$, '@extschema@', home),
 replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))

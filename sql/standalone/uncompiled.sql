@@ -177,7 +177,7 @@ BEGIN
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
     END IF;
-    RETURN @extschema@._inbox_try_claim(message_type, idempotence_id, sequence_instance_id);
+    RETURN @extschema@._inbox_try_claim(message_type COLLATE "default", idempotence_id, sequence_instance_id);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]

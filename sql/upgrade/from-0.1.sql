@@ -7,6 +7,7 @@ SET LOCAL search_path TO pg_catalog, pg_temp;
 @include sql/extension.list
 @include sql/upgrade/after.sql
 @include sql/extension/access.sql
+@include sql/upgrade/rows.sql
 
 -- Payloads have moved to sequenced_message. A role that could not read them must not be able to read them now.
 SELECT @extschema@._inbox_run_outside_script(format(

@@ -8,3 +8,4 @@ SELECT @extschema@._inbox_drop_internals(keep => '{}'::oid[]);
 @include sql/extension.list
 @include sql/move/owner-after.sql
 @include sql/extension/access.sql
+@include sql/upgrade/rows.sql

@@ -7,5 +7,6 @@ mod rights;
 mod schemas;
 mod settings;
 mod stored;
+mod stored_rows;
 mod support;
 mod tools;

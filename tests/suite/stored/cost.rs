@@ -4,14 +4,14 @@
 use super::session::{ACCOUNT, Edition, LINE, ORDER, SKIPPING_LINE, Session, in_both_editions};
 
 #[derive(Debug, Clone, Copy)]
-struct Cost {
-    pages: u64,
+pub struct Cost {
+    pub pages: u64,
     rows: u64,
 }
 
 /// Runs a query that must return this many rows. Counts what it and the functions in it read.
 #[track_caller]
-fn measure(session: &mut Session, query: &str, returns: u64) -> Cost {
+pub fn measure(session: &mut Session, query: &str, returns: u64) -> Cost {
     let rows_read =
         "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_xact_user_tables";
     session.run("VACUUM sequenced_message, sequence_instance");
@@ -34,7 +34,7 @@ fn measure(session: &mut Session, query: &str, returns: u64) -> Cost {
 
 /// What ten times the size may cost, as a factor. Both leave room for deeper indexes.
 #[derive(Debug, Clone, Copy)]
-enum Growth {
+pub enum Growth {
     Constant = 2,
     Linear = 15,
 }
@@ -42,7 +42,7 @@ enum Growth {
 /// Runs a scenario with a consumer's name and a size: to warm the session, at `size`, and at ten
 /// times `size`.
 #[track_caller]
-fn assert_growth(
+pub fn assert_growth(
     edition: Edition,
     growth: Growth,
     size: u64,
@@ -60,7 +60,7 @@ fn assert_growth(
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Ordering {
+pub enum Ordering {
     Plain,
     Arrival,
     Position,
@@ -71,7 +71,7 @@ enum Ordering {
 }
 
 impl Ordering {
-    fn declare(self, session: &mut Session, name: &str) {
+    pub fn declare(self, session: &mut Session, name: &str) {
         let arguments = match self {
             Self::Plain => return,
             Self::Arrival => "ordering => 'arrival'".to_owned(),
@@ -91,7 +91,7 @@ impl Ordering {
 
     /// Returns a query that passes the messages `first` to `last` to a batch function, and has a row
     /// for each true. Message 1 starts a context, and each context has `per_context` messages.
-    fn batch(self, verb: &str, name: &str, first: u64, last: u64, per_context: u64) -> String {
+    pub fn batch(self, verb: &str, name: &str, first: u64, last: u64, per_context: u64) -> String {
         let context = match self {
             Self::Plain => "NULL::text".to_owned(),
             _ => format!("'c' || (n - 1) / {per_context}"),
@@ -108,7 +108,7 @@ impl Ordering {
 }
 
 /// As `per_context`, it puts all messages into the context `c0`.
-const ALL: u64 = 1_000_000;
+pub const ALL: u64 = 1_000_000;
 
 #[test]
 fn a_poll_does_not_read_leased_contexts() {

@@ -1,8 +1,12 @@
 //! Stored messages: what they cost, that none is lost, and that they keep their order. Each test
 //! runs in both editions.
 
+mod collations;
 mod cost;
+mod ended;
 mod loss;
 mod order;
 mod outage;
+mod polls;
+mod retried;
 pub mod session;

@@ -120,7 +120,7 @@ impl Session {
         Self::new(&self.database)
     }
 
-    fn try_rows(&mut self, sql: &str) -> Result<Vec<String>, Error> {
+    pub fn try_rows(&mut self, sql: &str) -> Result<Vec<String>, Error> {
         let messages = self.client.simple_query(sql)?;
         let rows = messages.iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => {

@@ -48,6 +48,15 @@ impl<'a> Judge<'a> {
                 .filter(|it| it.since.message.owner == message.owner && it.since.context == context)
         };
         let own = line().find(|it| it.holds(message)).map(|it| it.since);
+        // Retried dead letters get their original order back.
+        let first_stored = |message| line().position(|it| it.since.message == message);
+        let rejoins_ahead_of = |other| {
+            message.ordering == Ordering::Arrival
+                && self.skips_failures.contains(message.owner)
+                && self.started_over.contains(message)
+                && self.started_over.contains(other)
+                && first_stored(message) < first_stored(other)
+        };
         line()
             .take_while(|it| !it.holds(message))
             .try_for_each(|it| {
@@ -61,6 +70,7 @@ impl<'a> Judge<'a> {
                 };
                 let may_pass = has_left
                     || it.may_be_rejected
+                    || rejoins_ahead_of(it.since.message)
                     || !arrival.comes_after(it.since.answer)
                     || is_dead && self.skips_failures.contains(message.owner);
                 require(may_pass, "overtakes a stored message", || {
@@ -126,7 +136,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// With arrival ordering, a retried dead letter that held no place goes to the end of the line.
+    /// With arrival ordering, a retried dead letter that held no place goes to the end of the line,
+    /// although it may pass other retried ones.
     pub(super) fn note_retry(&mut self, message: &'static Message, call: Call, answer: &'a Answer) {
         let Place::Inbox(context) = self.place(message) else {
             return;

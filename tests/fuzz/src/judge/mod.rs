@@ -111,6 +111,8 @@ struct Judge<'a> {
     variants: HashMap<&'static str, &'static str>,
     /// Messages that may be handled out of order.
     excused: HashSet<&'static Message>,
+    /// Messages that an operator has retried or forced.
+    started_over: HashSet<&'static Message>,
     /// Whether time has passed, or somebody has changed a whole sequence or instance.
     is_disturbed: bool,
 }
@@ -280,6 +282,7 @@ impl<'a> Judge<'a> {
     }
 
     fn note_new_budget(&mut self, message: &'static Message) {
+        self.started_over.insert(message);
         self.due.remove(message);
         self.leases.clear(message.owner);
         self.leases.forgive(message);
