@@ -29,8 +29,7 @@ BEGIN
                 WHERE (k.kind = 'consumer') = (i.id IS NULL))),
                 'failed, but claimed'),
             -- A claim in the ring can expire while its message is stored.
-            (m.state <> 'FAILED' AND c.kind IS NULL AND (
-                i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
+            (m.state <> 'FAILED' AND c.kind IS NULL AND NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream),
                 m.state || ' without a claim'),
             (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),

@@ -94,10 +94,6 @@ BEGIN
         ring.packed_at := NULL;
     ELSIF ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at) THEN
         PERFORM @extschema@._inbox_empty_table(oldest);
-        DELETE FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-            SELECT FROM @extschema@._inbox_plain_claim c
-            WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
         ring.generation := ring.generation + 1;
         ring.oldest_sealed_at := ring.sealed_at;
         ring.sealed_at := now;
@@ -198,16 +194,10 @@ BEGIN
     DELETE FROM @extschema@.inbox_claim_returned b
     WHERE has_all_runs
       AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
-    WITH expired AS (
-        DELETE FROM @extschema@.inbox_claim_kept c
-        WHERE c.ctid = ANY (ARRAY(
-            SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
-            ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED))
-        RETURNING c.consumer, c.message_id),
-    skipped AS (
-        DELETE FROM @extschema@.sequenced_message m USING expired e
-        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL
-          AND m.state = 'SKIPPED')
-    SELECT count(*) INTO removed FROM expired;
+    DELETE FROM @extschema@.inbox_claim_kept c
+    WHERE c.ctid = ANY (ARRAY(
+        SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
+        ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED));
+    GET DIAGNOSTICS removed = ROW_COUNT;
     RETURN removed;
 END $$;

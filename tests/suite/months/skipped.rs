@@ -49,6 +49,21 @@ fn live(session: &mut Session, weeks: u32) {
 }
 
 #[test]
+fn g8_a_skipped_message_stays_for_the_retention_of_dead_letters() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[LINE, ACCOUNT, TRIP, ORDER]);
+        skip_one_of_each_kind(session);
+        live(session, 4);
+        expect_lookups(session, "SKIPPED|refused|NULL");
+        session.expect("SELECT * FROM inbox_check()", "");
+        live(session, 1);
+        session.expect(ROWS, "0");
+        expect_lookups(session, "");
+        session.process("'account', 'next', 'c', 'x', \"position\" => 2");
+    });
+}
+
+#[test]
 fn g8_a_claim_that_outlives_the_row_still_says_skipped() {
     in_both_editions(|edition| {
         let session = &mut old_inbox(edition);
@@ -97,5 +112,20 @@ fn g7_a_skipped_position_keeps_its_row_until_its_turn() {
         assert_eq!(session.drain("account"), "m3");
         session.housekeep();
         session.expect(ROWS, "0");
+    });
+}
+
+#[test]
+fn a_skipped_message_can_be_released_after_its_claim_has_expired() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[]);
+        let message = "'mail', 'm', NULL, 'x'";
+        session.dead_letter(message);
+        session.expect(SKIP, "t");
+        live(session, 4);
+        session.expect("SELECT count(*) FROM inbox_claims", "0");
+        session.decline(message);
+        session.expect("SELECT inbox_release('mail', 'm')", "t");
+        session.process(message);
     });
 }
