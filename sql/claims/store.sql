@@ -67,7 +67,10 @@ DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
     IF declared.name IS NOT NULL THEN
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
+        -- With "=", a plan for a tiny table may as well choose the index of the instances, and then reads all claims of
+        -- the type. Only the primary key has this order.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id BETWEEN key AND key ORDER BY c.idempotence_id LIMIT 1;
         IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;

@@ -19,8 +19,8 @@ BEGIN
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
             SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
             ORDER BY c.idempotence_id LIMIT 1) AND (
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.message_type = type AND c.idempotence_id = k.id));
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
+            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.id AND k.id ORDER BY c.idempotence_id LIMIT 1));
 END $$;
 
 -- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR

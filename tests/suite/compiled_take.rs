@@ -470,6 +470,7 @@ fn plans_for_tiny_tables_read_no_other_context() {
         "take('order', '#', '#', 'placed')",
         "inbox_claim('noted', '#', inbox_sequence('order', '#'))",
         "inbox_receive('paid', '#', '#')",
+        "inbox_take_batch('order', '{#a,#b}', '{#a,#b}', '{p,p}', '{placed,placed}'), inbox_done()",
         "take('ending', '#1', '#', 'e')",
         "take('ending', '#2', '#', 'end', 2)",
         "inbox_put('line', '#', '#', 'p')",
@@ -483,7 +484,7 @@ fn plans_for_tiny_tables_read_no_other_context() {
     );
     let mut slow = Vec::new();
     for first in ["", "SELECT take('order', 'first', 'first', 'placed')"] {
-        for (database, edition) in each_edition().into_iter().zip(["extension"]) {
+        for (database, edition) in each_edition().into_iter().zip(["extension", "inbox.sql"]) {
             let mut session = Session::new(&database);
             // In one transaction, so that autovacuum cannot replace the statistics, and with them the plans.
             session.run(&format!("BEGIN; {first}; ANALYZE"));
