@@ -2876,7 +2876,10 @@ DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
     IF declared.name IS NOT NULL THEN
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
+        -- With "=", a plan for a tiny table may as well choose the index of the instances, and then reads all claims of
+        -- the type. Only the primary key has this order.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id BETWEEN key AND key ORDER BY c.idempotence_id LIMIT 1;
         IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
@@ -3270,8 +3273,8 @@ BEGIN
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
             SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
             ORDER BY c.idempotence_id LIMIT 1) AND (
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.message_type = type AND c.idempotence_id = k.id));
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
+            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.id AND k.id ORDER BY c.idempotence_id LIMIT 1));
 END $$;
 
 -- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR
