@@ -16,9 +16,10 @@ SHELL := bash
 with_postgres := . scripts/lib/common.sh && load_setup &&
 
 .DEFAULT_GOAL := help
-.PHONY: help setup install uninstall all demo console check test test-all fuzz chaos bench examples conformance inbox.sql docs clean
+.PHONY: help setup install uninstall all demo console check test test-all test-python test-node test-spring test-console
+.PHONY: test-services test-tools fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
-.PHONY: package check-package dist check-dist check-publish sbom deny
+.PHONY: release check-release package check-package dist check-dist check-publish sbom deny
 .PHONY: installcheck fmt clippy doc soak
 
 help: ## list the targets
@@ -27,7 +28,13 @@ help: ## list the targets
 setup:
 	@scripts/setup/postgres.sh
 
-install: setup ## build the extension and install it into Postgres
+instrelease: setup ## make all files of a release, in target/package/VERSION
+	@scripts/release/release.sh
+
+check-release: install ## install each of them outside the checkout, and use it
+	@scripts/release/check-release.sh
+
+all: setup ## build the extension and install it into Postgres
 	@scripts/install-extension.sh release
 
 uninstall: setup ## remove it
@@ -39,10 +46,19 @@ demo: install ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.js
 console: setup ## see what is stuck: the operators' web page, with an example
 	@scripts/console.sh
 
-check: setup ## format, lints, SQL and isolation tests: run this after each change
-	@scripts/test.sh quick
+check: setup ## test the inbox and the Rust client; needs only Rust and PostgreSQL
+	@scripts/test.sh inbox
 
-test: setup ## run every test
+test-python: ## test the Python package
+test-node: ## test the Node package
+test-spring: ## test the Spring starter
+test-console: ## test the console in a browser
+test-services: ## test the services with Kafka, RabbitMQ and NATS
+test-tools: ## test with migration tools, PgBouncer, exporters, older programs and cargo pgrx
+test-python test-node test-spring test-console test-services test-tools: setup
+	@scripts/test.sh $(@:test-%=%)
+
+test: setup ## run all of these tests
 	@scripts/test.sh
 
 test-all: ## run every test with each Postgres (MAJORS="15 17")
@@ -92,6 +108,12 @@ valgrind: install ## run the SQL tests under valgrind
 	@scripts/check/valgrind.sh
 
 # Releases. CONTRIBUTING.md explains these targets.
+
+release: setup ## make all files of a release, in target/package/VERSION
+	@scripts/release/release.sh
+
+check-release: install ## install each of them outside the checkout, and use it
+	@scripts/release/check-release.sh
 
 all: setup ## build the extension without installing it
 	@scripts/install-extension.sh release target/built

@@ -4,7 +4,7 @@
 #     scripts/lint.sh format    format of the Rust code, and width of the SQL
 #     scripts/lint.sh clippy    compiler and clippy
 #     scripts/lint.sh doc       documentation of the Rust code
-#     scripts/lint.sh scripts   shell, Python, TypeScript, JavaScript and Java, with their types
+#     scripts/lint.sh scripts   shell, and the JavaScript and Java outside sdk/; scripts/sdk/ lints the rest
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
@@ -30,10 +30,7 @@ scripts)
     . scripts/lib/examples.sh
     need_command shellcheck shellcheck
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
-    scripts/sdk/python.sh lint
     build_java
-    scripts/sdk/spring.sh lint
-    scripts/sdk/node.sh lint
     oxlint examples console tests
     ;;
 *) fail "expected format, clippy, doc or scripts, not '${1:-}'" ;;

@@ -1,57 +1,58 @@
 #!/usr/bin/env bash
-# Runs checks and tests against the Postgres that `make setup` found, and goes on after a failure.
+# Runs checks and tests against the Postgres that `make setup` found, with the release library.
 #
-#     scripts/test.sh quick    format, lints, SQL and isolation tests: what to run after each change
 #     scripts/test.sh          everything
+#     scripts/test.sh PART     inbox, python, node, spring, console, services or tools
 #
-# A suite that runs no test counts as a failure, and so does a failed check. The last line counts all tests.
+# Each part installs what it needs. The script goes on after a failure, and its last line counts all tests.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
+# shellcheck source=scripts/lib/report.sh
+. scripts/lib/report.sh
 
-logs=$target/test/$feature
-rm -rf "$logs"
-mkdir -p "$logs"
+# A new crate or test runs in the part `inbox` unless one of these lists names it.
+console_crates=(sequential-inbox-console)
+service_crates=(kafka-consumer rabbitmq-consumer inbox-chaos sequential-inbox-bench)
+tool_tests=(install::tools:: through_pgbouncer)
 
-# run NAME COMMAND…: runs a check or a suite. Counts the tests that cargo, pg_regress and our own scripts report in their last
-# lines.
-run() {
-    local name=$1 log=$logs/${1//[ \/]/-}.log status=0 ok bad
-    shift
-    heading "$name"
-    local start=$SECONDS
-    "$@" 2>&1 | tee "$log" || status=$?
-    read -r ok bad < <(awk '
-        /^test result: / { ok += $4; bad += $6 + $8 }
-        /^#? ?All [0-9]+ tests passed/ { sub(/^# */, ""); ok += $2 }
-        /^#? ?[0-9]+ of [0-9]+ tests failed/ { sub(/^# */, ""); bad += $1; ok += $3 - $1 }
-        /^ok / && !/ - / { ok++ }
-        /^not ok / && !/ - / { bad++ }
-        END { print ok + 0, bad + 0 }' "$log")
-    [ "$status" = 0 ] || [ "$bad" != 0 ] || bad=1
-    if [ "${must_test:-no}" = yes ] && [ $((ok + bad)) = 0 ]; then
-        say "no test has run" | tee -a "$log"
-        bad=1
-    fi
-    say "$ok $bad" >>"$logs/counts"
-    [ "$bad" = 0 ] || { say "FAILED: $name" && tail -n 20 "$log" | sed 's/^/    /'; } >>"$logs/problems"
-    say "$name: $((SECONDS - start)) s"
+# A test of the conformance suite runs in the part `services` unless one of these lists names it.
+inbox_cases=(rust_or_yours:: rules::)
+python_cases=(psycopg:: asyncio:: django:: sqlalchemy:: sqlalchemy_sync:: a_psycopg_worker)
+node_cases=(typescript)
+spring_cases=(spring)
+
+# prepare CARGO_OPTION…: installs the extension, and compiles these crates. Later commands select the same ones, because
+# another selection would have other features, and be compiled again.
+prepare() {
+    export CRATES="$*"
+    other_crates=("$@" --all-features)
+    in_background installation run "installation" scripts/install-extension.sh release
+    run "compiling the tests" cargo test "${other_crates[@]}" --no-run
+    wait_for_background
 }
 
-# suite NAME COMMAND…: the same, but it must run a test.
-suite() { must_test=yes run "$@"; }
+prepare_inbox_crates() {
+    local excluded=("$extension" "${console_crates[@]}" "${service_crates[@]}")
+    prepare --workspace "${excluded[@]/#/--exclude=}"
+}
+
+rust_tests() { suite "Rust tests" cargo test "${other_crates[@]}" --no-fail-fast "$@"; }
+
+conformance() {
+    EXAMPLES_BUILD=$target/examples suite "conformance" cargo test "${other_crates[@]}" --test conformance -- "$@"
+}
 
 # `cargo pgrx test` needs the cargo-pgrx of the same version as the library.
 install_cargo_pgrx() {
     wanted=$(sed -n 's/^pgrx *= *"=\([0-9.]*\)".*/\1/p' Cargo.toml)
     [ "$(cargo pgrx --version 2>/dev/null)" != "cargo-pgrx $wanted" ] || return 0
-    # The default features are only for downloading Postgres. In a folder of its own, it is compiled together with the tests.
-    env -u RUSTC_WORKSPACE_WRAPPER CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --no-default-features \
+    # The default features are only for downloading Postgres. In a folder of its own, it does not hold up other builds.
+    env -u RUSTC_WORKSPACE_WRAPPER CARGO_PROFILE_DEV_DEBUG=false nice cargo install --locked --debug --no-default-features \
         cargo-pgrx --version "=$wanted" --root "$target/tools" --target-dir "$target/cargo-pgrx"
 }
 
-# It installs a library with its tests in it, so the plain one is installed after it.
 pgrx_test() (
     mkdir -p "$PGRX_HOME"
     grep -qsxF "$feature = \"$PG_CONFIG\"" "$PGRX_HOME/config.toml" || cargo pgrx init --no-run "--$feature=$PG_CONFIG"
@@ -67,71 +68,119 @@ pgrx_test() (
     USER=$(id -un) cargo pgrx test "$feature" "${arguments[@]}"
 )
 
-# Everything that needs no Rust test.
-other_checks() {
+# It installs a library with its tests in it, so it runs last, and the release library is installed again.
+check_with_pgrx() {
+    suite "cargo pgrx test" pgrx_test
+    run "installation" scripts/install-extension.sh release
+}
+
+check_sql() {
+    run "format" scripts/lint.sh format
     suite "SQL tests" scripts/regress.sh regress
     suite "isolation tests" scripts/regress.sh isolation
-    run "lints of scripts and examples" scripts/lint.sh scripts
-    [ "$1" = all ] || return 0
     INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
-    suite "examples" scripts/examples.sh
-    suite "package for Python" scripts/sdk/python.sh test
-    suite "package for Node" scripts/sdk/node.sh test
-    suite "package for Spring" scripts/sdk/spring.sh test
-    suite "programs for older versions" scripts/check/programs.sh
-    scripts/assemble.sh sql/standalone/installer.sql >"$logs/inbox.sql"
-    run "make inbox.sql has nothing to do" diff "$logs/inbox.sql" client/inbox.sql
+    run "make inbox.sql has nothing to do" diff <(scripts/assemble.sh sql/standalone/installer.sql) client/inbox.sql
     run "released scripts and symbols" scripts/check/released.sh
+    run "SQL in the documentation" scripts/check/docs-sql.sh
+    run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
+    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" \
+        scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,outage,recipes}.md
+    run "reference and metrics" scripts/check/docs-reference.sh
+    run "links" scripts/check/docs-links.sh
+}
+
+# check_package NAME: one of sdk/.
+check_package() {
+    run "building sdk/$1" "scripts/sdk/$1.sh" build
+    run "lints of sdk/$1" "scripts/sdk/$1.sh" lint
+    suite "sdk/$1" "scripts/sdk/$1.sh" test
+}
+
+check_with_tools() {
+    run "lints of scripts and examples" scripts/lint.sh scripts
+    suite "programs for older versions" scripts/check/programs.sh
+    run "programs in the README" scripts/check/docs-programs.sh
+    run "alerts and exporters" scripts/check/monitoring.sh
     if [ "$PG" = "$default_major" ] || has_debian_server "$PG"; then
         run "PL/pgSQL" scripts/check/plpgsql.sh
     else
         say "skipped: plpgsql_check, which conda-forge's Postgres $PG lacks" >"$logs/plpgsql.log"
     fi
-    run "SQL in the documentation" scripts/check/docs-sql.sh
-    run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
-    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,outage,recipes}.md
-    run "programs in the README" scripts/check/docs-programs.sh
-    run "reference and metrics" scripts/check/docs-reference.sh
-    run "alerts and exporters" scripts/check/monitoring.sh
-    run "links" scripts/check/docs-links.sh
 }
 
-run "format" scripts/lint.sh format
-if [ "${1:-}" = quick ]; then
-    run "lints" scripts/lint.sh clippy
-    run "installation" scripts/install-extension.sh dev
-    other_checks quick
-else
-    # Clippy compiles the crates for the tests, and a lint makes them fail. `cargo clippy` would compile all dependencies
-    # a second time.
-    export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
-    # Ctrl-C does not reach commands in the background.
-    trap 'kill 0' INT
-    {
-        run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh
-        run "Kafka" scripts/setup/kafka.sh
-        run "Spring" scripts/sdk/spring.sh build
-        run "Chromium" scripts/setup/browser.sh
-        run "migration tools" scripts/setup/migration-tools.sh
-        run "cargo-pgrx" install_cargo_pgrx
-    } &>"$logs/setup.txt" &
-    run "compiling the tests" cargo test "${other_crates[@]}" --no-run
-    wait
-    cat "$logs/setup.txt"
-    suite "cargo pgrx test" pgrx_test
-    run "installation" scripts/install-extension.sh dev
-    # All of them wait often, so they run at the same time.
-    other_checks all &>"$logs/other.txt" &
-    suite "chaos and fuzzer" cargo test "${other_crates[@]}" --no-fail-fast --test chaos --test fuzz &>"$logs/chaos.txt" &
-    suite "Rust tests" cargo test "${other_crates[@]}" --exclude inbox-chaos --exclude inbox-fuzz --no-fail-fast
-    wait
-    cat "$logs/chaos.txt" "$logs/other.txt"
-fi
+set_up_brokers() { run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh; }
+set_up_browser() { run "Chromium and nginx" scripts/setup/browser.sh; }
 
-heading "Postgres $PG"
-cat "$logs/problems" 2>/dev/null || true
-grep -hs '^skipped: ' "$logs"/*.log || true
-read -r passed failed < <(awk '{ ok += $1; bad += $2 } END { print ok, bad }' "$logs/counts")
-say "$passed passed, $failed failed"
-[ "$failed" = 0 ]
+set_up_everything() {
+    set_up_brokers
+    set_up_browser
+    run "Kafka" scripts/setup/kafka.sh
+    run "migration tools" scripts/setup/migration-tools.sh
+}
+
+check_other_languages() {
+    check_package python
+    check_package node
+    check_package spring
+    suite "conformance" scripts/examples.sh
+}
+
+check_sql_and_tools() {
+    check_sql
+    check_with_tools
+}
+
+# Clippy compiles the crates, and a lint makes them fail. `cargo clippy` would compile all dependencies a second time.
+export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
+
+case ${1:-all} in
+inbox)
+    prepare_inbox_crates
+    in_background sql check_sql
+    rust_tests -- "${tool_tests[@]/#/--skip=}"
+    conformance "${inbox_cases[@]}"
+    ;;
+python | node | spring)
+    prepare --package=inbox-conformance --package=throwaway-cluster
+    check_package "$1"
+    cases="$1_cases[@]"
+    conformance "${!cases}"
+    ;;
+console)
+    in_background setup set_up_browser
+    prepare "${console_crates[@]/#/--package=}"
+    rust_tests
+    ;;
+services)
+    in_background setup set_up_brokers
+    prepare "${service_crates[@]/#/--package=}" --package=inbox-conformance
+    rust_tests
+    others=("${inbox_cases[@]}" "${python_cases[@]}" "${node_cases[@]}" "${spring_cases[@]}")
+    suite "conformance" scripts/examples.sh "${others[@]/#/--skip=}"
+    ;;
+tools)
+    in_background setup set_up_brokers
+    prepare_inbox_crates
+    in_background cargo-pgrx run "cargo-pgrx" install_cargo_pgrx
+    rust_tests -- "${tool_tests[@]}"
+    check_with_tools
+    wait_for_background
+    check_with_pgrx
+    ;;
+all)
+    in_background setup set_up_everything
+    prepare --workspace --exclude="$extension"
+    # All of them wait often, so they run at the same time.
+    in_background cargo-pgrx run "cargo-pgrx" install_cargo_pgrx
+    in_background sql check_sql_and_tools
+    in_background languages check_other_languages
+    in_background chaos suite "chaos and fuzzer" cargo test "${other_crates[@]}" --no-fail-fast --test chaos --test fuzz
+    rust_tests --exclude=inbox-chaos --exclude=inbox-fuzz
+    wait_for_background
+    check_with_pgrx
+    ;;
+*) fail "expected inbox, python, node, spring, console, services or tools, not '$1'" ;;
+esac
+wait_for_background
+summarize

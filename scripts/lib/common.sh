@@ -51,9 +51,9 @@ PG=${PG:-$(installed_major || say "$default_major")}
 feature=pg$PG
 
 # The extension needs the feature of exactly one major, and the other crates need all their features. So cargo is called
-# twice. All scripts use the same features, so that cargo compiles each crate once.
+# twice. All scripts use the same features, so that cargo compiles each crate once. scripts/test.sh narrows them with CRATES.
 extension_crate=(--package "$extension" --no-default-features --features "$feature")
-other_crates=(--workspace --exclude "$extension" --all-features)
+read -ra other_crates <<<"${CRATES:---workspace --exclude=$extension} --all-features"
 
 # cargo-pgrx keeps its settings here, and not in ~/.pgrx.
 export PGRX_HOME=$target/pgrx/$feature

@@ -1,4 +1,4 @@
-//! META.json, Cargo.toml, the control file, the changelog and the licences agree.
+//! META.json, Cargo.toml, the control file, the packages of sdk/, the changelog and the licences agree.
 
 use std::{fs, path::Path, process::Command};
 
@@ -36,6 +36,25 @@ fn every_package_has_this_version_and_its_licences() {
         assert_eq!(read(licence), read(&format!("client/{licence}")));
     }
     assert!(read("packaging/debian/copyright").contains("License: Expat or Apache-2.0"));
+}
+
+#[test]
+fn every_sdk_has_this_version() {
+    let node: Value = serde_json::from_str(&read("sdk/node/package.json")).unwrap();
+    assert_eq!(node["version"], VERSION);
+    let starter = "sequential-inbox-spring-boot-starter";
+    let in_pom = format!("<artifactId>{starter}</artifactId><version>{VERSION}</version>");
+    for (file, text) in [
+        ("sdk/python/pyproject.toml", &format!("version=\"{VERSION}\"")),
+        ("sdk/spring/pom.xml", &in_pom),
+        ("sdk/spring/test/pom.xml", &in_pom),
+        ("sdk/spring/README.md", &format!("{starter}:{VERSION}`")),
+        ("examples/spring/pom.xml", &in_pom),
+        ("tests/broker/spring/boot3.xml", &in_pom),
+    ] {
+        let without_spaces: String = read(file).split_whitespace().collect();
+        assert!(without_spaces.contains(text), "{file} lacks {text}");
+    }
 }
 
 /// Cargo ignores a file that neither the manifest nor a `mod` line lists.

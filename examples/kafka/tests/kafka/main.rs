@@ -61,6 +61,10 @@ fn rust_reads_all_codecs_and_keeps_every_record() {
     let mut world = World::start(&CLUSTER, Example::Rust, 1);
     all_codecs(&mut world);
     odd_records(&mut world);
+    inbox_test_support::wait_for("the dead letter in the log", || {
+        let log = world.instances[0].log();
+        log.contains(r#"id="unparsable""#).then_some(())
+    });
 }
 
 fn all_codecs(world: &mut World) {

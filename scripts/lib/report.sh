@@ -1,0 +1,60 @@
+# Sourced, after common.sh, by scripts/test.sh: runs checks and suites, also at the same time, and counts their tests.
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # common.sh sets these
+
+logs=$target/test/$feature
+rm -rf "$logs"
+mkdir -p "$logs"
+
+# run NAME COMMAND…: runs a check or a suite. Counts the tests that cargo, pg_regress and our own scripts report in their last
+# lines.
+run() {
+    local name=$1 log=$logs/${1//[ \/]/-}.log status=0 ok bad
+    shift
+    heading "$name"
+    local start=$SECONDS
+    "$@" 2>&1 | tee "$log" || status=$?
+    read -r ok bad < <(awk '
+        /^test result: / { ok += $4; bad += $6 + $8 }
+        /^#? ?All [0-9]+ tests passed/ { sub(/^# */, ""); ok += $2 }
+        /^#? ?[0-9]+ of [0-9]+ tests failed/ { sub(/^# */, ""); bad += $1; ok += $3 - $1 }
+        /^ok / && !/ - / { ok++ }
+        /^not ok / && !/ - / { bad++ }
+        END { print ok + 0, bad + 0 }' "$log")
+    [ "$status" = 0 ] || [ "$bad" != 0 ] || bad=1
+    if [ "${must_test:-no}" = yes ] && [ $((ok + bad)) = 0 ]; then
+        say "no test has run" | tee -a "$log"
+        bad=1
+    fi
+    say "$ok $bad" >>"$logs/counts"
+    [ "$bad" = 0 ] || { say "FAILED: $name" && tail -n 20 "$log" | sed 's/^/    /'; } >>"$logs/problems"
+    say "$name: $((SECONDS - start)) s"
+}
+
+# suite NAME COMMAND…: the same, but it must run a test.
+suite() { must_test=yes run "$@"; }
+
+# Ctrl-C does not reach commands in the background.
+trap 'kill 0' INT
+
+# in_background NAME COMMAND…: keeps the command's output until `wait_for_background`.
+in_background() { "${@:2}" &>"$logs/$1.txt" & }
+
+wait_for_background() {
+    local output
+    wait
+    for output in "$logs"/*.txt; do
+        [ ! -f "$output" ] || { cat "$output" && rm "$output"; }
+    done
+}
+
+# Prints the failures again, and counts all tests. Fails if one of them has.
+summarize() {
+    local passed failed
+    heading "Postgres $PG, after $SECONDS s"
+    cat "$logs/problems" 2>/dev/null || true
+    grep -hs '^skipped: ' "$logs"/*.log || true
+    read -r passed failed < <(awk '{ ok += $1; bad += $2 } END { print ok, bad }' "$logs/counts")
+    say "$passed passed, $failed failed"
+    [ "$failed" = 0 ]
+}
