@@ -2,7 +2,9 @@
 
 use std::{
     fs::{self, File},
+    path::{Path, PathBuf},
     process::{Child, Command, ExitStatus},
+    sync::LazyLock,
     thread,
 };
 
@@ -17,6 +19,7 @@ use throwaway_broker::kafka::{Boot, SMALL_JVM};
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Example {
     Rust,
+    Python,
     Spring,
     /// `tests/broker/spring/Mixed.java`, with these arguments.
     Mixed(Boot, &'static [&'static str]),
@@ -32,11 +35,18 @@ pub struct Addresses {
 /// The group notices a dead member after the shortest time that a broker allows.
 const HASTY: [&str; 2] = ["session.timeout.ms=6000", "heartbeat.interval.ms=300"];
 
+/// The interpreter that has the Python package.
+static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
+    let mut script = Command::new("../../scripts/sdk/python.sh");
+    assert!(script.arg("build").status().unwrap().success());
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("examples/python/bin/python")
+});
+
 impl Example {
     /// Returns how many members an instance adds to the group.
     pub fn members(self) -> usize {
         match self {
-            Self::Rust => 1,
+            Self::Rust | Self::Python => 1,
             Self::Spring | Self::Mixed(..) => 3,
         }
     }
@@ -65,10 +75,15 @@ impl Example {
         let url = format!("postgresql://127.0.0.1:{port}/{database}?user=postgres");
         let mut command;
         match self {
-            Self::Rust => {
+            Self::Rust | Self::Python => {
                 command = Command::new("setpriv");
+                command.args(["--pdeathsig", "KILL"]);
+                if self == Self::Python {
+                    command.arg(&*PYTHON).arg("../python/kafka_consumer.py");
+                } else {
+                    command.arg(env!("CARGO_BIN_EXE_kafka-consumer"));
+                }
                 command
-                    .args(["--pdeathsig", "KILL", env!("CARGO_BIN_EXE_kafka-consumer")])
                     .args([format!("group.id={database}"), format!("client.id={name}")])
                     .args(HASTY)
                     .arg("auto.commit.interval.ms=200")

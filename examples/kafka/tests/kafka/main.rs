@@ -1,4 +1,4 @@
-//! This example and the one for Spring, with a real Kafka broker and a real PostgreSQL.
+//! This example and those for Python and Spring, with a real Kafka broker and a real PostgreSQL.
 
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -53,6 +53,17 @@ fn spring_survives_faults_and_keeps_every_record() {
     all_codecs(&mut world);
     odd_records(&mut world);
     assert_eq!(world.instances[0].stop().code(), Some(128 + 15));
+}
+
+#[test]
+fn python_survives_faults_and_keeps_every_record() {
+    let _servers = share_servers();
+    let mut world = World::start(&CLUSTER, Example::Python, 2);
+    faults::all(&mut world);
+    world.execute("DROP FUNCTION sometimes_fail CASCADE");
+    all_codecs(&mut world);
+    odd_records(&mut world);
+    assert!(world.instances[0].stop().success());
 }
 
 #[test]

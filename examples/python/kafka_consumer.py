@@ -1,0 +1,75 @@
+"""A Kafka consumer that reserves stock for orders, with the tables of the Spring example.
+
+DATABASE=postgres://localhost/shop BROKERS=localhost:9092 TOPIC=orders python kafka_consumer.py [SETTING=VALUE…]
+"""
+
+import json
+import logging
+import os
+import sys
+from contextlib import closing, suppress
+from threading import Thread
+
+import confluent_kafka
+from psycopg import Connection
+from psycopg_pool import ConnectionPool
+from sequential_inbox import Consumer, Message, Permanent, stop_on_signal
+
+log = logging.getLogger(__name__)
+
+
+def reserve(db: Connection, message: Message) -> None:
+    if message.payload is None:  # a tombstone
+        return
+    try:
+        sku = json.loads(message.payload)["sku"]
+    except (ValueError, LookupError, TypeError) as error:
+        raise Permanent("no item") from error
+    db.execute("UPDATE stock SET available = available - 1 WHERE sku = %s", [sku])
+    db.execute("INSERT INTO reservation (sku, message_id, order_id) VALUES (%s, %s, %s)", [sku, message.id, message.context])
+
+
+def text(data: bytes) -> str:
+    """Writes bytes that are no text in hexadecimal. A lossy conversion would merge different keys."""
+    with suppress(UnicodeDecodeError):
+        return data.decode()
+    return r"\x" + data.hex()
+
+
+def read(record: confluent_kafka.Message) -> Message:
+    """Without the header `id`, a record becomes a dead letter. Without a key, it is deduplicated but not ordered."""
+    headers = {name: text(value) for name, value in dict(record.headers() or []).items() if isinstance(value, bytes)}
+    headers["kafka_record"] = f"{record.topic()}-{record.partition()}@{record.offset()}"
+    key = record.key()
+    return Message(headers.get("id"), text(key) if key else None, record.value(), message_key=key, headers=headers)
+
+
+def deliver(record: confluent_kafka.Message) -> None:
+    """Repeats the record until the inbox has it, so that no later one overtakes it."""
+    while not stop.is_set():
+        try:
+            orders.process(read(record))
+            with suppress(confluent_kafka.KafkaException):  # after a rebalance, the new owner gets a duplicate
+                kafka.store_offsets(record)
+            return
+        except Exception as error:
+            log.warning("the record will be repeated after %s", type(error).__name__)  # its text can quote the payload
+            stop.wait(1)
+
+
+orders, stop = Consumer(ConnectionPool(os.environ["DATABASE"], min_size=5, open=True), "orders", reserve), stop_on_signal()
+settings = {"bootstrap.servers": os.environ["BROKERS"], "group.id": "orders", "auto.offset.reset": "earliest"}
+settings |= {"enable.auto.offset.store": "false"} | dict(it.split("=", 1) for it in sys.argv[1:])
+with closing(confluent_kafka.Consumer(settings)) as kafka:
+    kafka.subscribe([os.environ["TOPIC"]])
+    (workers := Thread(target=orders.work, args=[4, stop], daemon=True)).start()
+    while workers.is_alive():
+        if (record := kafka.poll(1)) is None:
+            continue
+        if (problem := record.error()) is None:
+            deliver(record)
+        elif problem.code() == confluent_kafka.KafkaError._FATAL:
+            raise confluent_kafka.KafkaException(problem)
+        else:  # the Kafka client recovers by itself
+            log.warning("Kafka: %s", problem)
+sys.exit(not stop.is_set())  # work() has failed
