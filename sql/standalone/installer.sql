@@ -34,10 +34,10 @@ BEGIN
         EXECUTE 'CREATE SCHEMA ' || home;
     ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
         EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
-        IF string_to_array(installed, '.')::integer[] > this_version THEN
-            IF keeps_newer THEN
-                RETURN;
-            END IF;
+        -- Installing the same version again would lock the tables, and could deadlock with running consumers.
+        IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
+            RETURN;
+        ELSIF string_to_array(installed, '.')::integer[] > this_version THEN
             RAISE object_not_in_prerequisite_state USING
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
                 DETAIL = 'This file has version @CARGO_VERSION@.',

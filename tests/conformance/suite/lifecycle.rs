@@ -121,6 +121,7 @@ pub fn installs_into_any_schema_and_keeps_a_newer_inbox(example: Example, editio
     run.insist("drain", &messages[2]);
     run.expect_effects(&messages);
 
+    expect_install_to_change_nothing(run);
     run.execute(&match edition {
         Edition::Extension => {
             "UPDATE pg_extension SET extversion = '99.0.0' WHERE extname = 'sequential_inbox'"
@@ -131,17 +132,18 @@ pub fn installs_into_any_schema_and_keeps_a_newer_inbox(example: Example, editio
             INBOX_SQL.replace(env!("CARGO_PKG_VERSION"), "99.0.0")
         ),
     });
-    let functions = "SELECT array_agg(xmin::text ORDER BY oid) FROM pg_proc";
-    let before: Vec<String> = run.value(functions);
-    install(&mut run.driver);
-    assert!(
-        before == run.value::<Vec<String>>(functions),
-        "it has changed"
-    );
+    expect_install_to_change_nothing(run);
     let [message, ..] = steps("plain", "newer");
     run.deliver(slice::from_ref(&message));
     run.expect_effects(&[message]);
     assert_eq!(run.interruptions, 0);
+}
+
+fn expect_install_to_change_nothing(run: &mut Run) {
+    let functions = "SELECT md5(string_agg(xmin::text, ' ' ORDER BY oid)) FROM pg_proc";
+    let before: String = run.value(functions);
+    install(&mut run.driver);
+    assert_eq!(before, run.value::<String>(functions), "it has changed");
 }
 
 fn install(driver: &mut Driver) {
