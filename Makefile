@@ -28,13 +28,7 @@ help: ## list the targets
 setup:
 	@scripts/setup/postgres.sh
 
-instrelease: setup ## make all files of a release, in target/package/VERSION
-	@scripts/release/release.sh
-
-check-release: install ## install each of them outside the checkout, and use it
-	@scripts/release/check-release.sh
-
-all: setup ## build the extension and install it into Postgres
+install: setup ## build the extension and install it into Postgres
 	@scripts/install-extension.sh release
 
 uninstall: setup ## remove it

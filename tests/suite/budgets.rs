@@ -2,8 +2,10 @@
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use inbox_test_support::{Database, inbox::Session, releases::INBOX_SQL};
+use inbox_test_support::{Database, inbox::Session};
 use throwaway_cluster::Cluster;
+
+use crate::editions::{Edition, in_both_editions};
 
 const SET_UP: &str = r#"
 CREATE EXTENSION pg_stat_statements;
@@ -14,8 +16,8 @@ SELECT inbox_declare_sequence('queue', ordering => 'arrival')"#;
 
 const CONSUMERS: [&str; 4] = ["plain", "arrival", "position", "conditions"];
 
-/// Runs `test` for the extension (0) and for `inbox.sql` (1), and fails with all that it has found over budget.
-fn in_each_edition(test: impl Fn(usize, &Database, &mut Vec<String>)) {
+/// Runs `test` alone on a server, and fails with all that it has found over budget.
+fn measure(edition: Edition, test: impl Fn(&Database, &mut Vec<String>)) {
     static CLUSTER: OnceLock<Cluster> = OnceLock::new();
     /// Transaction ids belong to the whole server, so only one test can use it.
     static SERVER: Mutex<()> = Mutex::new(());
@@ -27,21 +29,11 @@ fn in_each_edition(test: impl Fn(usize, &Database, &mut Vec<String>)) {
         let builder = builder.setting("pg_stat_statements.track", "all");
         builder.setting("autovacuum", "off").start().unwrap()
     });
-    let mut excess = [Vec::new(), Vec::new()];
-    for (edition, install) in ["CREATE EXTENSION sequential_inbox", INBOX_SQL]
-        .iter()
-        .enumerate()
-    {
-        let database = Database::bare_on(cluster);
-        database.execute(install);
-        database.execute(SET_UP);
-        test(edition, &database, &mut excess[edition]);
-    }
-    let [extension, file] = excess;
-    assert!(
-        extension.is_empty() && file.is_empty(),
-        "extension: {extension:#?}\ninbox.sql: {file:#?}"
-    );
+    let database = edition.database(cluster);
+    database.execute(SET_UP);
+    let mut excess = Vec::new();
+    test(&database, &mut excess);
+    assert!(excess.is_empty(), "{excess:#?}");
 }
 
 fn check(excess: &mut Vec<String>, what: &str, used: i64, budget: i64) {
@@ -88,125 +80,138 @@ const MULTIXACTS: &str = "SELECT mxid_age('1')::bigint";
 
 #[test]
 fn a_warm_session_runs_few_statements() {
-    in_each_edition(|edition, database, excess| {
-        let session = &mut Session::new(database);
-        for (consumer, budgets) in [
-            ("plain", [2, 9]),
-            ("arrival", [2, 12]),
-            ("position", [4, 18]),
-        ] {
-            (1..10).for_each(|n| process(session, &message(consumer, "c", n)));
-            let used = growth(session, NESTED_STATEMENTS, |it| {
-                process(it, &message(consumer, "c", 10))
-            });
-            assert!(used > 0, "the guard is not counted");
-            check(excess, &format!("take, {consumer}"), used, budgets[edition]);
-        }
-        let put = |session: &mut Session, context: &str, n| {
-            assert!(session.value::<bool>(
-                &format!("SELECT inbox_put({})", message("queue", context, n)),
-                &[]
-            ));
-        };
-        (1..10).for_each(|n| put(session, "c", n));
-        for (what, context) in [("put, behind others", "c"), ("put, new context", "d")] {
-            let used = growth(session, NESTED_STATEMENTS, |it| put(it, context, 10));
-            check(excess, what, used, [20, 24][edition]);
-        }
+    in_both_editions(|edition| {
+        measure(edition, |database, excess| {
+            let session = &mut Session::new(database);
+            for (consumer, budgets) in [
+                ("plain", [2, 9]),
+                ("arrival", [2, 12]),
+                ("position", [4, 18]),
+            ] {
+                (1..10).for_each(|n| process(session, &message(consumer, "c", n)));
+                let used = growth(session, NESTED_STATEMENTS, |it| {
+                    process(it, &message(consumer, "c", 10))
+                });
+                assert!(used > 0, "the guard is not counted");
+                check(
+                    excess,
+                    &format!("take, {consumer}"),
+                    used,
+                    budgets[edition as usize],
+                );
+            }
+            let put = |session: &mut Session, context: &str, n| {
+                assert!(session.value::<bool>(
+                    &format!("SELECT inbox_put({})", message("queue", context, n)),
+                    &[]
+                ));
+            };
+            (1..10).for_each(|n| put(session, "c", n));
+            for (what, context) in [("put, behind others", "c"), ("put, new context", "d")] {
+                let used = growth(session, NESTED_STATEMENTS, |it| put(it, context, 10));
+                check(excess, what, used, [20, 24][edition as usize]);
+            }
+        });
     });
 }
 
 #[test]
 fn a_take_of_a_new_message_uses_one_transaction_id() {
-    in_each_edition(|_, database, excess| {
-        let session = &mut Session::new(database);
-        for consumer in CONSUMERS {
-            for n in 1..=2 {
-                let used = growth(session, TRANSACTION_IDS, |it| {
-                    process(it, &message(consumer, "c", n))
-                });
-                assert!(used > 0);
-                check(excess, &format!("{consumer}, message {n}"), used, 1);
+    in_both_editions(|edition| {
+        measure(edition, |database, excess| {
+            let session = &mut Session::new(database);
+            for consumer in CONSUMERS {
+                for n in 1..=2 {
+                    let used = growth(session, TRANSACTION_IDS, |it| {
+                        process(it, &message(consumer, "c", n))
+                    });
+                    assert!(used > 0);
+                    check(excess, &format!("{consumer}, message {n}"), used, 1);
+                }
             }
-        }
+        });
     });
 }
 
 /// A session caches 64 ids of subtransactions. With more, every snapshot on the server gets slower.
 #[test]
 fn a_call_with_100_messages_uses_at_most_8_transaction_ids() {
-    in_each_edition(|_, database, excess| {
-        let session = &mut Session::new(database);
-        let mut measure = |session: &mut Session, what: String, level: &str, call: &str| {
-            let run = |it: &mut Session| {
-                it.run(&format!("BEGIN ISOLATION LEVEL {level}; {call}; ROLLBACK"))
+    in_both_editions(|edition| {
+        measure(edition, |database, excess| {
+            let session = &mut Session::new(database);
+            let mut measure = |session: &mut Session, what: String, level: &str, call: &str| {
+                let run = |it: &mut Session| {
+                    it.run(&format!("BEGIN ISOLATION LEVEL {level}; {call}; ROLLBACK"))
+                };
+                check(
+                    excess,
+                    &format!("{what}, {level}"),
+                    growth(session, TRANSACTION_IDS, run),
+                    8,
+                );
             };
-            check(
-                excess,
-                &format!("{what}, {level}"),
-                growth(session, TRANSACTION_IDS, run),
-                8,
-            );
-        };
-        for consumer in CONSUMERS {
-            let context = if consumer == "plain" {
-                "NULL::text"
-            } else {
-                "'c' || n"
-            };
-            for function in ["take", "put"] {
-                let batch = |last: usize| {
-                    format!(
+            for consumer in CONSUMERS {
+                let context = if consumer == "plain" {
+                    "NULL::text"
+                } else {
+                    "'c' || n"
+                };
+                for function in ["take", "put"] {
+                    let batch = |last: usize| {
+                        format!(
                         "SELECT inbox_{function}_batch('{consumer}', array_agg('m' || n), array_agg({context}),
                              array_agg('p'::bytea), positions => array_agg(1::bigint))
                          FROM (SELECT least(generate_series(1, 100), {last})) AS m (n)"
                     )
-                };
-                let what = format!("{function}, {consumer}");
-                measure(session, what.clone(), "READ COMMITTED", &batch(100));
-                measure(session, what.clone(), "REPEATABLE READ", &batch(100));
-                let one_context = batch(99)
-                    .replace("'c' || n", "'c'::text")
-                    .replace("1::bigint", "n::bigint");
-                measure(
-                    session,
-                    format!("{what}, a repeated id"),
-                    "READ COMMITTED",
-                    &one_context,
-                );
-            }
-            session.run(&format!(
+                    };
+                    let what = format!("{function}, {consumer}");
+                    measure(session, what.clone(), "READ COMMITTED", &batch(100));
+                    measure(session, what.clone(), "REPEATABLE READ", &batch(100));
+                    let one_context = batch(99)
+                        .replace("'c' || n", "'c'::text")
+                        .replace("1::bigint", "n::bigint");
+                    measure(
+                        session,
+                        format!("{what}, a repeated id"),
+                        "READ COMMITTED",
+                        &one_context,
+                    );
+                }
+                session.run(&format!(
                 "SELECT inbox_record_failure('{consumer}', 'm' || n, {context}, 'p', \"position\" => 1, backoff => '0')
                  FROM generate_series(1, 100) AS n"
             ));
-            let poll = format!(
-                "DO $$ BEGIN ASSERT (SELECT count(*) FROM inbox_poll('{consumer}')) = 100; END $$"
-            );
-            measure(
-                session,
-                format!("poll of retries, {consumer}"),
-                "READ COMMITTED",
-                &poll,
-            );
-        }
+                let poll = format!(
+                    "DO $$ BEGIN ASSERT (SELECT count(*) FROM inbox_poll('{consumer}')) = 100; END $$"
+                );
+                measure(
+                    session,
+                    format!("poll of retries, {consumer}"),
+                    "READ COMMITTED",
+                    &poll,
+                );
+            }
+        });
     });
 }
 
 /// Two transactions that share the lock of a row create one.
 #[test]
 fn a_take_at_repeatable_read_creates_no_multixact() {
-    in_each_edition(|_, database, excess| {
-        let [open, session] = &mut [(); 2].map(|()| Session::new(database));
-        for consumer in CONSUMERS {
-            take(open, "REPEATABLE READ", &message(consumer, "open", 1));
-            let used = growth(session, MULTIXACTS, |session| {
-                for n in 1..=10 {
-                    take(session, "REPEATABLE READ", &message(consumer, "c", n));
-                    session.run("SELECT inbox_done(); COMMIT");
-                }
-            });
-            open.rollback();
-            check(excess, &format!("10 takes, {consumer}"), used, 0);
-        }
+    in_both_editions(|edition| {
+        measure(edition, |database, excess| {
+            let [open, session] = &mut [(); 2].map(|()| Session::new(database));
+            for consumer in CONSUMERS {
+                take(open, "REPEATABLE READ", &message(consumer, "open", 1));
+                let used = growth(session, MULTIXACTS, |session| {
+                    for n in 1..=10 {
+                        take(session, "REPEATABLE READ", &message(consumer, "c", n));
+                        session.run("SELECT inbox_done(); COMMIT");
+                    }
+                });
+                open.rollback();
+                check(excess, &format!("10 takes, {consumer}"), used, 0);
+            }
+        });
     });
 }

@@ -3,11 +3,12 @@
 use std::thread;
 
 use inbox_test_support::{
-    Database,
+    Database, cluster,
     inbox::{Session, blocked, sqlstate},
-    releases::INBOX_SQL,
     retention::{pack, rotate},
 };
+
+use crate::editions::{EDITIONS, in_both_editions};
 
 const SET_UP: &str = r#"
 CREATE TABLE ledger ();
@@ -41,15 +42,6 @@ fn with_extension(set_up: &str) -> (Database, Session) {
     session.run("CREATE EXTENSION sequential_inbox; SET track_functions = 'pl'");
     session.run(set_up);
     (database, session)
-}
-
-fn each_edition() -> [Database; 2] {
-    ["CREATE EXTENSION sequential_inbox", INBOX_SQL].map(|install| {
-        let database = Database::bare();
-        database.execute(install);
-        database.execute(SET_UP);
-        database
-    })
 }
 
 /// Runs `SELECT call` after `before`, and rolls both back. Returns the result with the state or the SQLSTATE, and whether SQL was called.
@@ -425,7 +417,9 @@ fn the_tests_of_races_and_batches_use_it() {
 #[test]
 fn a_call_that_times_out_leaves_the_settings_of_its_session_alone() {
     let settings = "SELECT array_agg(name || ' = ' || setting) FROM pg_settings";
-    for database in each_edition() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
+        database.execute(SET_UP);
         let [mut handler, mut other] = [(); 2].map(|()| Session::new(&database));
         other.run(
             "SELECT inbox_put('line', 'stored', 'c', 'p'), take('numbers', 'm1', 'c'), take('order', 'm1', 'c', 'placed')",
@@ -456,7 +450,7 @@ fn a_call_that_times_out_leaves_the_settings_of_its_session_alone() {
                 }
             }
         }
-    }
+    });
 }
 
 /// A session keeps the plans that it has made while the tables were tiny, and then all indexes look equally good.
@@ -484,7 +478,9 @@ fn plans_for_tiny_tables_read_no_other_context() {
     );
     let mut slow = Vec::new();
     for first in ["", "SELECT take('order', 'first', 'first', 'placed')"] {
-        for (database, edition) in each_edition().into_iter().zip(["extension", "inbox.sql"]) {
+        for edition in EDITIONS {
+            let database = edition.database(cluster());
+            database.execute(SET_UP);
             let mut session = Session::new(&database);
             // In one transaction, so that autovacuum cannot replace the statistics, and with them the plans.
             session.run(&format!("BEGIN; {first}; ANALYZE"));
@@ -504,7 +500,7 @@ fn plans_for_tiny_tables_read_no_other_context() {
                 let read = session.value::<i64>(rows_read, &[]) - before;
                 if read > OTHERS / 2 {
                     slow.push(format!(
-                        "{edition} after [{first}]: {call} reads {read} rows"
+                        "{edition:?} after [{first}]: {call} reads {read} rows"
                     ));
                 }
             }

@@ -8,6 +8,7 @@
 mod batches;
 mod budgets;
 mod compiled_take;
+mod editions;
 mod faults;
 mod guard;
 mod install;

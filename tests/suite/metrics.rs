@@ -1,22 +1,17 @@
 //! The metrics that come from tables, as a monitor sees them in both editions (G8).
 
-use inbox_test_support::Database;
+use inbox_test_support::{Database, cluster};
 
-/// Returns an inbox of each edition, and the name of a role with monitor access to it.
-fn editions() -> [(Database, String); 2] {
-    [
-        "CREATE EXTENSION sequential_inbox",
-        include_str!("../../client/inbox.sql"),
-    ]
-    .map(|install| {
-        let database = Database::bare();
-        let role = format!("monitor_{}", database.name());
-        database.execute(install);
-        database.execute(&format!(
-            "CREATE ROLE {role}; SELECT inbox_grant('{role}', 'monitor')"
-        ));
-        (database, role)
-    })
+use crate::editions::{EDITIONS, Edition, in_both_editions};
+
+/// Returns an inbox, and the name of a role with monitor access to it.
+fn monitored(edition: Edition) -> (Database, String) {
+    let database = edition.database(cluster());
+    let role = format!("monitor_{}", database.name());
+    database.execute(&format!(
+        "CREATE ROLE {role}; SELECT inbox_grant('{role}', 'monitor')"
+    ));
+    (database, role)
 }
 
 /// Returns the samples that meet a condition: the name, the values of the labels, and `value`.
@@ -36,7 +31,8 @@ fn samples(database: &Database, role: &str, value: &str, condition: &str) -> Vec
 
 #[test]
 fn messages_from_put_are_ready_or_waiting() {
-    for (database, role) in editions() {
+    in_both_editions(|edition| {
+        let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
                  inbox_declare_sequence('account', ordering => 'position');
@@ -66,12 +62,13 @@ fn messages_from_put_are_ready_or_waiting() {
                 "messages message_type=customer sequence=customer state=waiting 3",
             ]
         );
-    }
+    });
 }
 
 #[test]
 fn a_leased_message_does_not_count_as_unfetched() {
-    for (database, role) in editions() {
+    in_both_editions(|edition| {
+        let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_put('mail', '1', payload => '');
              UPDATE sequenced_message SET state_changed_at = state_changed_at - interval '2 days',
@@ -88,13 +85,14 @@ fn a_leased_message_does_not_count_as_unfetched() {
         assert_eq!(days(), ["oldest_ready_seconds consumer=mail 2"]);
         database.execute("SELECT inbox_poll('mail', lease => '1 hour')");
         assert_eq!(days(), ["oldest_ready_seconds consumer=mail 0"]);
-    }
+    });
 }
 
 /// These are the inputs of the critical alerts, and of `SequentialInboxLeaseExpired`.
 #[test]
 fn a_handler_beyond_its_lease_does_not_count_as_unfetched() {
-    for (database, role) in editions() {
+    in_both_editions(|edition| {
+        let (database, role) = monitored(edition);
         database.execute(
             r#"SELECT inbox_declare_sequence('order', messages => '[{"type": "a"}, {"type": "b"}]');
                SELECT inbox_put('mail', '1', payload_text => ''),
@@ -125,12 +123,13 @@ fn a_handler_beyond_its_lease_does_not_count_as_unfetched() {
             .batch_execute("SELECT inbox_done(); COMMIT")
             .unwrap();
         assert_eq!(days(), ["oldest_ready_seconds sequence=order 3"]);
-    }
+    });
 }
 
 #[test]
 fn a_pause_is_shown_with_the_labels_of_the_ages() {
-    for (database, role) in editions() {
+    in_both_editions(|edition| {
+        let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
                  inbox_declare_sequence('idle', ordering => 'arrival');
@@ -166,12 +165,13 @@ fn a_pause_is_shown_with_the_labels_of_the_ages() {
             views(),
             ["customer f", "dead f", "1 f", "2 f", "3 f", "c f"]
         );
-    }
+    });
 }
 
 #[test]
 fn a_skipped_position_does_not_count_as_processed() {
-    for (database, _) in editions() {
+    in_both_editions(|edition| {
+        let (database, _) = monitored(edition);
         // 2 is a gap, 4 is skipped, 5 is a dead letter that holds nothing back, 7 is missing, and 8 is forced.
         database.execute(
             r#"SELECT inbox_declare_sequence(name, messages => messages::jsonb, ordering => 'position', on_failure => 'skip')
@@ -200,13 +200,14 @@ fn a_skipped_position_does_not_count_as_processed() {
         // Older versions have left only the records. A stream of theirs has no trace of its gaps.
         database.execute("UPDATE sequence_instance SET skipped_positions = '{}'");
         assert_eq!(progress(), ["ends 4 {[4,6)}", "stream 5 {[4,6)}"]);
-    }
+    });
 }
 
 /// These are the inputs of the alert `SequentialInboxHousekeepingNotRun`.
 #[test]
 fn scheduled_housekeeping_reports_its_last_run() {
-    for (database, role) in editions() {
+    in_both_editions(|edition| {
+        let (database, role) = monitored(edition);
         let is_recent = "value > date_part('epoch', pg_postmaster_start_time())";
         let status = || samples(&database, &role, is_recent, "name ~ 'last_run|preloaded'");
         assert_eq!(status(), ["library_preloaded f"]);
@@ -218,12 +219,12 @@ fn scheduled_housekeeping_reports_its_last_run() {
                 "library_preloaded f"
             ]
         );
-    }
+    });
 }
 
 #[test]
 fn both_editions_report_the_same_samples() {
-    let [extension, standalone] = editions().map(|(database, role)| {
+    let [extension, standalone] = EDITIONS.map(monitored).map(|(database, role)| {
         database.execute(include_str!("../../console/example.sql"));
         let version = format!("labels ->> 'extension' = '{}'", env!("CARGO_PKG_VERSION"));
         assert_eq!(samples(&database, &role, "value", &version).len(), 1);

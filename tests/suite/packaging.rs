@@ -45,7 +45,10 @@ fn every_sdk_has_this_version() {
     let starter = "sequential-inbox-spring-boot-starter";
     let in_pom = format!("<artifactId>{starter}</artifactId><version>{VERSION}</version>");
     for (file, text) in [
-        ("sdk/python/pyproject.toml", &format!("version=\"{VERSION}\"")),
+        (
+            "sdk/python/pyproject.toml",
+            &format!("version=\"{VERSION}\""),
+        ),
         ("sdk/spring/pom.xml", &in_pom),
         ("sdk/spring/test/pom.xml", &in_pom),
         ("sdk/spring/README.md", &format!("{starter}:{VERSION}`")),

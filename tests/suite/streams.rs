@@ -6,8 +6,10 @@ use std::{
 };
 
 use fastrand::Rng;
-use inbox_test_support::{Database, inbox::Session};
+use inbox_test_support::{Database, cluster, inbox::Session};
 use postgres::Error;
+
+use crate::editions::{Edition, in_both_editions};
 
 const PARTITIONS: usize = 2;
 const KEYS: usize = 3;
@@ -115,8 +117,8 @@ fn sweep(database: &Database, partitions: &[Partition], mut rng: Rng) {
     }
 }
 
-fn keeps_its_order(ordering: &str) {
-    let database = Database::new();
+fn keeps_its_order(edition: Edition, ordering: &str) {
+    let database = edition.database(cluster());
     database.execute(
         "CREATE TABLE effect (place bigint GENERATED ALWAYS AS IDENTITY, key text, id bigint)",
     );
@@ -155,10 +157,10 @@ fn keeps_its_order(ordering: &str) {
 
 #[test]
 fn g6_messages_take_effect_in_the_order_of_their_arrival() {
-    keeps_its_order("arrival");
+    in_both_editions(|edition| keeps_its_order(edition, "arrival"));
 }
 
 #[test]
 fn g6_positions_without_an_end_take_effect_in_order() {
-    keeps_its_order("position");
+    in_both_editions(|edition| keeps_its_order(edition, "position"));
 }

@@ -6,7 +6,8 @@ use inbox_test_support::{
     retention::{claim, pack},
 };
 
-use super::support::{EDITIONS, installed, lines};
+use super::support::{installed, lines};
+use crate::editions::in_both_editions;
 
 #[test]
 fn a_reset_forgets_messages_and_keeps_the_configuration() {
@@ -15,7 +16,8 @@ fn a_reset_forgets_messages_and_keeps_the_configuration() {
         UNION SELECT m::text FROM sequence_message_type m";
     let filled_tables = "SELECT tablename::text FROM pg_tables WHERE CASE WHEN schemaname = 'inbox'
         THEN query_to_xml('SELECT 1 AS one FROM ' || tablename, false, true, '')::text <> '' END";
-    for edition in EDITIONS {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
         let database = installed(edition);
         // This connection stays open, like that of a pool.
         let mut service = Session::new(&database);
@@ -41,12 +43,13 @@ fn a_reset_forgets_messages_and_keeps_the_configuration() {
         service.run("UPDATE sequence_type SET retention = '14 days'");
         fill(&mut service);
         goes_on(&mut service);
-    }
+    });
 }
 
 #[test]
 fn g14_only_the_owner_resets() {
-    for edition in EDITIONS {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
         let mut session = Session::new(&installed(edition));
         assert!(claim(&mut session, "m"));
         for grant in [
@@ -60,5 +63,5 @@ fn g14_only_the_owner_resets() {
             );
         }
         assert!(!claim(&mut session, "m"));
-    }
+    });
 }

@@ -10,9 +10,10 @@ use inbox_test_support::{
 };
 
 use super::support::{
-    EDITIONS, EXTENSION, MOVE, Project, Release, UPDATE, assert_same, installed, lines, recipe,
+    EXTENSION, MOVE, Project, Release, UPDATE, assert_same, installed, lines, recipe,
     released_extensions, released_files, restored, select_schema, warnings,
 };
+use crate::editions::in_both_editions;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -178,7 +179,8 @@ fn g13_an_upgrade_by_a_superuser_leaves_the_inbox_to_its_owner() {
 
 #[test]
 fn g14_a_new_inbox_gives_web_roles_nothing() {
-    for edition in EDITIONS {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
         let database = installed(DEFAULT_PRIVILEGES);
         database.execute("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC");
         assert_eq!(
@@ -194,7 +196,7 @@ fn g14_a_new_inbox_gives_web_roles_nothing() {
             ["- EXECUTE inbox_done() f"]
         );
         database.execute("GRANT USAGE ON SCHEMA inbox TO service_role; SET ROLE service_role; SELECT inbox_claim('billing', 'm')");
-    }
+    });
 }
 
 #[test]

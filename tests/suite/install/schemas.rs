@@ -2,7 +2,8 @@
 
 use inbox_test_support::releases::INBOX_SQL;
 
-use super::support::{EDITIONS, Project, empty, installed, lines, recipe, warnings};
+use super::support::{Project, empty, installed, lines, recipe, warnings};
+use crate::editions::in_both_editions;
 
 #[test]
 fn the_documented_command_leaves_public_empty() {
@@ -66,7 +67,8 @@ fn the_file_leaves_the_settings_of_its_transaction_alone() {
 
 #[test]
 fn g13_access_is_granted_after_the_schema_is_renamed() {
-    for edition in EDITIONS {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
         let database = installed(edition);
         database.execute(recipe(
             include_str!("../../../docs/installation.md"),
@@ -79,7 +81,7 @@ fn g13_access_is_granted_after_the_schema_is_renamed() {
         let stale = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'messages'::regnamespace AND pg_get_functiondef(oid) ~ '''inbox[.'']'";
         assert_eq!(lines(&database, stale), [].into());
         Project::new(&database).run("pg_dump --file=dump.sql");
-    }
+    });
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use inbox_test_support::{Database, inbox::Session};
 
-use super::support::{EDITIONS, EXTENSION, Project, UPDATE, installed};
+use super::support::{EXTENSION, Project, UPDATE, installed};
+use crate::editions::in_both_editions;
 
 fn retention(database: &Database) -> String {
     database.value("SELECT extract(epoch FROM value::interval)::int / 86400 || ' days' FROM inbox_setting WHERE name = 'claim_retention'")
@@ -10,7 +11,8 @@ fn retention(database: &Database) -> String {
 
 #[test]
 fn an_insert_replaces_the_row_whatever_its_text() {
-    for edition in EDITIONS {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
         let database = installed(edition);
         let mut session = Session::new(&database);
         let insert = "INSERT INTO inbox_setting VALUES ('claim_retention',";
@@ -24,7 +26,7 @@ fn an_insert_replaces_the_row_whatever_its_text() {
             session.run(&statement);
             assert_eq!(retention(&database), format!("{days} days"));
         }
-    }
+    });
 }
 
 #[test]

@@ -4,13 +4,12 @@ use std::{collections::BTreeSet, fs, path::PathBuf, process::Command, sync::Once
 
 use inbox_test_support::{
     Database, cluster,
-    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL},
+    releases::{RELEASED, RELEASED_INBOX_SQL},
 };
 
 pub(crate) const EXTENSION: &str = "CREATE EXTENSION sequential_inbox";
 pub(crate) const UPDATE: &str = "ALTER EXTENSION sequential_inbox UPDATE";
 pub(crate) const MOVE: &str = "CREATE EXTENSION sequential_inbox VERSION 'unpackaged'; ALTER EXTENSION sequential_inbox UPDATE";
-pub(crate) const EDITIONS: [&str; 2] = [EXTENSION, INBOX_SQL];
 
 const ROLES: &str =
     "monitor operator extra limited delegating delegate single anon authenticated service_role app";

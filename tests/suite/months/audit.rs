@@ -1,7 +1,8 @@
 //! What `inbox_claims` and `inbox_lookup` say about a message, and what `inbox_annotate` adds (G8).
 
 use super::warnings;
-use crate::stored::session::{ACCOUNT, LINE, ORDER, in_both_editions};
+use crate::editions::in_both_editions;
+use crate::stored::session::{ACCOUNT, LINE, ORDER};
 
 const TYPED: &str = r#"SELECT inbox_declare_sequence('typed', ordering => 'arrival',
     messages => '[{"type": "a"}, {"type": "b"}]')"#;

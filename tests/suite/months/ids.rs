@@ -3,7 +3,8 @@
 use inbox_test_support::dump::SlowDump;
 
 use super::{manual, old_inbox, recipes, upgrade};
-use crate::stored::session::{ACCOUNT, Edition, Session, in_both_editions, server};
+use crate::editions::{Edition, in_both_editions};
+use crate::stored::session::{ACCOUNT, Session, server};
 
 /// Creates instances and messages, and passes the id of each instance where that of a message belongs.
 #[track_caller]
@@ -49,7 +50,7 @@ fn new_ids_avoid_the_old_ones_of_both_kinds() {
                  SELECT inbox_sequence('account', n::text) FROM generate_series(1, {instances}) AS n;
                  SELECT inbox_put('mail', n::text, NULL, 'x') FROM generate_series(1, {messages}) AS n"
             ));
-            session.run(&upgrade(edition));
+            session.run(upgrade(edition));
             expect_distinct_ids(&mut session.another(), "upgraded");
         });
     }
@@ -65,7 +66,7 @@ fn ids_stay_distinct_in_a_restored_and_in_a_moved_inbox() {
         match edition {
             Edition::Extension => {
                 session.run(include_str!("../../../sql/move/from-extension.sql"));
-                session.run(&Edition::InboxSql.installation());
+                session.run(Edition::InboxSql.installation());
             }
             Edition::InboxSql => session.run(
                 "CREATE EXTENSION sequential_inbox VERSION 'unpackaged'; ALTER EXTENSION sequential_inbox UPDATE",

@@ -14,7 +14,8 @@ use std::sync::mpsc;
 use inbox_test_support::{Database, releases::RELEASED_INBOX_SQL};
 use postgres::{Config, NoTls};
 
-use crate::stored::session::{Edition, Session, server};
+use crate::editions::Edition;
+use crate::stored::session::{Session, server};
 
 /// Opens a session in a new database with version 0.6.0.
 fn old_inbox(edition: Edition) -> Session {
@@ -27,9 +28,9 @@ fn old_inbox(edition: Edition) -> Session {
 }
 
 /// Returns the statement that upgrades an inbox.
-fn upgrade(edition: Edition) -> String {
+fn upgrade(edition: Edition) -> &'static str {
     match edition {
-        Edition::Extension => "ALTER EXTENSION sequential_inbox UPDATE".to_owned(),
+        Edition::Extension => "ALTER EXTENSION sequential_inbox UPDATE",
         Edition::InboxSql => edition.installation(),
     }
 }

@@ -3,7 +3,7 @@
 use inbox_test_support::{inbox::Session as Claimer, retention::pack};
 
 use super::{manual, recipes};
-use crate::stored::session::in_both_editions;
+use crate::editions::in_both_editions;
 
 const ARRIVAL: &str = "SELECT inbox_declare_sequence('billing', '90 days', ordering => 'arrival')";
 const POSITION: &str = "SELECT inbox_declare_sequence('billing', ordering => 'position')";

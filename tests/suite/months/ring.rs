@@ -1,6 +1,7 @@
 //! The retention of the ring: what the inbox says about it, and when a dropped stream lets go of it (G9).
 
-use crate::stored::session::{Session, in_both_editions};
+use crate::editions::in_both_editions;
+use crate::stored::session::Session;
 
 const LONG: &str = "SELECT inbox_declare_sequence('long', '90 days', ordering => 'arrival')";
 const RETENTION: &str = "SELECT ring_retention, ring_retention_stream FROM inbox_settings";

@@ -1,7 +1,8 @@
 //! A skipped message keeps its row and its errors for `dead_letter_retention`, and never shows as processed (G8).
 
 use super::{old_inbox, upgrade};
-use crate::stored::session::{ACCOUNT, LINE, ORDER, Session, in_both_editions};
+use crate::editions::in_both_editions;
+use crate::stored::session::{ACCOUNT, LINE, ORDER, Session};
 
 const TRIP: &str = r#"SELECT inbox_declare_sequence('trip', '14 days',
     '[{"type": "step"}, {"type": "end", "final": true}]', 'position')"#;
@@ -72,7 +73,7 @@ fn g8_a_claim_that_outlives_the_row_still_says_skipped() {
         skip_one_of_each_kind(session);
         // Versions before 0.6.0 did not fill this column.
         session.run("UPDATE sequence_instance SET skipped_positions = '{}'");
-        session.run(&upgrade(edition));
+        session.run(upgrade(edition));
 
         let new = &mut edition.session(&[LINE, ACCOUNT]);
         lengthen_retentions(new);

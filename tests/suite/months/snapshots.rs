@@ -4,7 +4,8 @@ use inbox_test_support::{Database, wait_for};
 use throwaway_cluster::Cluster;
 
 use super::{manual, recipes};
-use crate::stored::session::{EDITIONS, Session};
+use crate::editions::EDITIONS;
+use crate::stored::session::Session;
 
 /// Lets 100 transactions pass, and waits until the monitor of each edition sees exactly these old holders.
 #[track_caller]
@@ -36,7 +37,7 @@ fn a_monitor_sees_each_holder_of_an_old_snapshot() {
     primary.sql("postgres", "CREATE ROLE exporter").unwrap();
     let monitors = &mut EDITIONS.map(|edition| {
         let mut session = Session::new(&Database::bare_on(&primary));
-        session.run(&edition.installation());
+        session.run(edition.installation());
         session.run("SELECT inbox_grant('exporter', 'monitor'); SET ROLE exporter");
         session.expect(
             "SELECT count(*) FROM inbox_metrics() WHERE name ~ 'snapshot'",

@@ -6,7 +6,8 @@ use inbox_test_support::{
 };
 
 use super::{old_inbox, upgrade, warnings};
-use crate::stored::session::{Edition, ORDER, Session, in_both_editions, server};
+use crate::editions::{Edition, in_both_editions};
+use crate::stored::session::{ORDER, Session, server};
 
 /// Works with every version.
 const FAILURES: &str = r#"
@@ -66,7 +67,7 @@ fn an_upgrade_removes_content_from_the_statistics() {
         session.run("ANALYZE inbox_claim_0, sequenced_message");
         assert!(!session.rows(LEAKS).is_empty());
         session.run("CREATE VIEW report AS SELECT * FROM inbox_claims");
-        session.run(&upgrade(edition));
+        session.run(upgrade(edition));
         session.expect(LEAKS, "");
         session.expect("SELECT count(attributes -> 'secret') FROM report", "3");
     }
@@ -79,7 +80,7 @@ fn an_upgrade_names_the_statistics_that_it_cannot_remove() {
         session.run(FAILURES);
         session.run("ANALYZE; CREATE VIEW mine AS SELECT payload FROM sequenced_message");
         assert_eq!(
-            warnings(session, &upgrade(edition)),
+            warnings(session, upgrade(edition)),
             ["pg_stats keeps old values of public.sequenced_message.payload"]
         );
         session.expect(LEAKS, "payload");

@@ -1,7 +1,8 @@
 //! Statements that succeed, but probably do not do what their author wants.
 
 use super::warnings;
-use crate::stored::session::{LINE, ORDER, in_both_editions};
+use crate::editions::in_both_editions;
+use crate::stored::session::{LINE, ORDER};
 
 #[test]
 fn a_pause_of_an_unknown_consumer_warns() {

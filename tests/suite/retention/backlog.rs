@@ -1,8 +1,9 @@
 //! Stored messages whose claims are packed, or expire, before they are processed.
 
-use inbox_test_support::Database;
+use inbox_test_support::{Database, cluster};
 
-use super::{Inbox, editions};
+use super::Inbox;
+use crate::editions::in_both_editions;
 
 const MESSAGES: i64 = 500;
 const RETURNED: &str = "SELECT count(*) FROM inbox_claim_returned";
@@ -45,27 +46,30 @@ fn drain(inbox: &mut Inbox) -> i64 {
 
 #[test]
 fn young_claims_stay_packed() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         drain(&mut packed_backlog(&database));
         assert_eq!(database.value::<i64>(RENEWED), 0);
         assert_eq!(database.value::<i64>(RETURNED), 0);
-    }
+    });
 }
 
 #[test]
 fn g9_old_claims_are_renewed_in_linear_time() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut inbox = packed_backlog(&database);
         database.execute("UPDATE sequenced_message SET created_at = now() - interval '2 days'");
         let read = drain(&mut inbox);
         assert!(read < 10 * MESSAGES, "{read} rows were read");
         assert_eq!(database.value::<i64>(RENEWED), MESSAGES);
-    }
+    });
 }
 
 #[test]
 fn g9_a_young_claim_is_renewed_if_a_shorter_retention_has_ended_it() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut inbox = packed_backlog(&database);
         database.execute("UPDATE inbox_setting SET value = '0' WHERE name = 'claim_retention'");
         inbox.step_until("SELECT count(*) = 0 FROM inbox_claim_run");
@@ -73,5 +77,5 @@ fn g9_a_young_claim_is_renewed_if_a_shorter_retention_has_ended_it() {
             .execute("UPDATE inbox_setting SET value = '14 days' WHERE name = 'claim_retention'");
         drain(&mut inbox);
         assert_eq!(database.value::<i64>(RENEWED), MESSAGES);
-    }
+    });
 }

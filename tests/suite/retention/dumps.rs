@@ -8,7 +8,8 @@ use inbox_test_support::{
 };
 use throwaway_cluster::Cluster;
 
-use super::{IS_MERGED, IS_PACKED, Inbox, editions, forgotten};
+use super::{IS_MERGED, IS_PACKED, Inbox, forgotten};
+use crate::editions::in_both_editions;
 
 fn filled(database: &Database) -> Inbox {
     database.execute(BALLAST);
@@ -21,7 +22,8 @@ fn filled(database: &Database) -> Inbox {
 #[test]
 fn g13_a_slow_dump_is_complete() {
     cluster().sql("postgres", "CREATE ROLE scheduler").unwrap();
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut inbox = filled(&database);
         inbox
             .session
@@ -33,7 +35,7 @@ fn g13_a_slow_dump_is_complete() {
         inbox.keep_house();
         assert_eq!(forgotten(&dump.restore(cluster()).unwrap(), dumped), 0);
         inbox.fill(1);
-    }
+    });
 }
 
 #[test]

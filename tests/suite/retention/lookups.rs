@@ -1,8 +1,9 @@
 //! The search in SQL finds exactly the claims that are packed.
 
-use inbox_test_support::Database;
+use inbox_test_support::{Database, cluster};
 
-use super::{Inbox, claim_range, editions, forgotten};
+use super::{Inbox, claim_range, forgotten};
+use crate::editions::in_both_editions;
 
 #[test]
 fn g1_a_page_has_its_hashes_and_no_others_however_they_are_spread() {
@@ -24,7 +25,8 @@ fn g1_a_page_has_its_hashes_and_no_others_however_they_are_spread() {
 
 #[test]
 fn g1_a_batch_tells_packed_from_returned_and_new_claims() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut inbox = Inbox::new(&database);
         inbox.claim(3000);
         inbox.fill(5);
@@ -41,5 +43,5 @@ fn g1_a_batch_tells_packed_from_returned_and_new_claims() {
         let returned = (500..=4000).step_by(500);
         assert_eq!(granted, Vec::from_iter(returned.chain([5001, 5002])));
         assert_eq!(claim_range(&mut inbox.session, 1, 5002), 0);
-    }
+    });
 }

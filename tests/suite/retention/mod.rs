@@ -10,13 +10,6 @@ mod tables;
 
 use inbox_test_support::{Database, inbox::Session, retention::rotations, wait_for};
 
-/// A database with the extension, and one with `inbox.sql`.
-fn editions() -> [Database; 2] {
-    let standalone = Database::bare();
-    standalone.execute(include_str!("../../../client/inbox.sql"));
-    [Database::new(), standalone]
-}
-
 /// An inbox whose current table is full with its first claim. The ids of its messages are 1, 2, 3 ...
 struct Inbox {
     session: Session,

@@ -9,7 +9,8 @@ use inbox_test_support::{
     wait_for,
 };
 
-use super::{IS_PACKED, Inbox, editions, forgotten};
+use super::{IS_PACKED, Inbox, forgotten};
+use crate::editions::in_both_editions;
 
 const HANDLE: &str = "BEGIN; SELECT inbox_claim('billing', gen_random_uuid())";
 
@@ -97,7 +98,8 @@ const OLD_INSTANCES: &str = r#"SELECT inbox_declare_sequence('s', '1 day', '[{"t
 
 #[test]
 fn g8_the_procedure_works_off_a_backlog_until_its_time_limit() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut session = Session::new(&database);
         session.run(OLD_INSTANCES);
         for (limit, left) in [("0", 2500), ("1 hour", 0)] {
@@ -116,7 +118,7 @@ fn g8_the_procedure_works_off_a_backlog_until_its_time_limit() {
                 "22023"
             );
         }
-    }
+    });
 }
 
 #[test]

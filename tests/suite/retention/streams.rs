@@ -1,22 +1,15 @@
 //! The ring keeps the longest retention of its streams, and former names end with their claims (G9).
 
 use inbox_test_support::{
-    Database,
+    Database, cluster,
     inbox::Session,
     retention::{pack, rotations},
 };
 
-use super::editions;
+use crate::editions::in_both_editions;
 
 const LINE: &str = "SELECT inbox_declare_sequence('line', '90 days', ordering => 'arrival')";
 const TYPED: &str = r#"SELECT inbox_declare_sequence('line', ordering => 'arrival', messages => '[{"type": "paid"}]')"#;
-
-/// Runs a test with a session of each edition.
-fn in_editions(test: impl Fn(&mut Session)) {
-    for database in editions() {
-        test(&mut Session::new(&database));
-    }
-}
 
 /// Processes a message of the consumer `line`, and returns whether it was new.
 #[track_caller]
@@ -49,7 +42,8 @@ fn former_names(session: &mut Session) -> Vec<String> {
 
 #[test]
 fn g9_an_arrival_stream_keeps_its_retention() {
-    in_editions(|session| {
+    in_both_editions(|edition| {
+        let session = &mut Session::new(&edition.database(cluster()));
         session.run("SELECT inbox_declare_sequence('line', ordering => 'arrival')");
         assert!(process(session, "before", Some("c")));
         pass_days(session, 8);
@@ -64,7 +58,8 @@ fn g9_an_arrival_stream_keeps_its_retention() {
 
 #[test]
 fn g9_packed_claims_of_a_stream_keep_its_retention() {
-    in_editions(|session| {
+    in_both_editions(|edition| {
+        let session = &mut Session::new(&edition.database(cluster()));
         session.run(LINE);
         assert!(process(session, "m", Some("c")));
         pack(session);
@@ -101,7 +96,8 @@ fn g9_only_the_chosen_retention_of_a_stream_counts() {
 fn g9_claims_outlive_the_declaration_of_their_stream() {
     let ending = r#"SELECT inbox_declare_sequence('line', '90 days', '[{"type": "paid", "optional": true}]')"#;
     for (change, back) in [("SELECT inbox_drop_sequence('line')", LINE), (ending, "")] {
-        in_editions(|session| {
+        in_both_editions(|edition| {
+            let session = &mut Session::new(&edition.database(cluster()));
             session.run(LINE);
             assert!(process(session, "m", Some("c")));
             session.run(change);
@@ -122,7 +118,8 @@ fn g9_a_dropped_stream_does_not_hold_the_ring_for_ever() {
 
 #[test]
 fn g1_packed_ids_stay_known_when_types_are_declared() {
-    in_editions(|session| {
+    in_both_editions(|edition| {
+        let session = &mut Session::new(&edition.database(cluster()));
         assert!(process(session, "m", None));
         pack(session);
         let rows = "SELECT count(*) FROM inbox_claims WHERE id1 = 'line'";
@@ -160,7 +157,8 @@ fn a_name_is_only_noted_when_it_goes_out_of_use() {
 /// Its claim is renewed when it is processed.
 #[test]
 fn g9_a_former_name_lasts_a_retention_longer_than_its_stored_messages() {
-    in_editions(|session| {
+    in_both_editions(|edition| {
+        let session = &mut Session::new(&edition.database(cluster()));
         session.run("SELECT inbox_put('line', 'm', payload => 'x')");
         session.run(TYPED);
         pass_days(session, 32);
@@ -174,7 +172,8 @@ fn g9_a_former_name_lasts_a_retention_longer_than_its_stored_messages() {
 
 #[test]
 fn g9_a_former_type_lasts_as_long_as_the_instances_that_have_claimed_it() {
-    in_editions(|session| {
+    in_both_editions(|edition| {
+        let session = &mut Session::new(&edition.database(cluster()));
         let declare = r#"SELECT inbox_declare_sequence('line', '1 year', '[{"type": "paid"}]')"#;
         session.run(declare);
         assert!(process(session, "m", Some("c")));
@@ -190,7 +189,8 @@ fn g9_a_former_type_lasts_as_long_as_the_instances_that_have_claimed_it() {
 /// Each expiry gives a claim back, so housekeeping holds the gate itself.
 #[test]
 fn g9_expiring_instances_do_not_stop_the_ring() {
-    in_editions(|session| {
+    in_both_editions(|edition| {
+        let session = &mut Session::new(&edition.database(cluster()));
         session.run(
                 r#"SELECT inbox_declare_sequence('trip', '1 day', '[{"type": "step"}, {"type": "end", "final": true}]', 'position');
                 SELECT inbox_take('trip', 'm', 'c', 'x', 'step', 2);

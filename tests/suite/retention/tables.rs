@@ -7,7 +7,8 @@ use inbox_test_support::{
 };
 use std::thread;
 
-use super::{Inbox, editions, forgotten};
+use super::{Inbox, forgotten};
+use crate::editions::{Edition, in_both_editions};
 
 const TRUNCATE_ALL: &str = "DO $$ BEGIN
     EXECUTE (SELECT 'TRUNCATE ' || string_agg(tablename, ', ') FROM pg_tables WHERE schemaname = 'public');
@@ -38,7 +39,8 @@ fn g9_row_security_is_an_error() {
 
 #[test]
 fn g1_an_inbox_whose_tables_are_all_empty_is_a_new_one() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         Inbox::new(&database).fill(4);
         let mut session = Session::new(&database);
         session.run(TRUNCATE_ALL);
@@ -57,12 +59,13 @@ fn g1_an_inbox_whose_tables_are_all_empty_is_a_new_one() {
         old.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT");
         assert!(housekeep(&mut session) && claim(&mut session, "m"));
         assert_eq!(sqlstate(try_claim(&mut old, "m")), "40001");
-    }
+    });
 }
 
 #[test]
 fn g1_packed_claims_without_the_row_of_the_ring_are_an_error() {
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut inbox = Inbox::new(&database);
         inbox.fill(3);
         inbox
@@ -78,13 +81,13 @@ fn g1_packed_claims_without_the_row_of_the_ring_are_an_error() {
             .session
             .run("INSERT INTO inbox_claim_ring TABLE saved");
         assert_eq!(forgotten(&database, inbox.messages), 0);
-    }
+    });
 }
 
 /// The session has already planned its statements when the key is dropped.
 #[test]
 fn g1_a_table_without_its_unique_key_is_an_error() {
-    let [_, database] = editions();
+    let database = Edition::InboxSql.database(cluster());
     let mut inbox = Inbox::new(&database);
     for table in ["inbox_claim_0", "inbox_claim_1", "inbox_claim_2"] {
         inbox.claim(1);
@@ -107,7 +110,8 @@ fn g1_a_table_without_its_unique_key_is_an_error() {
 #[test]
 fn g10_a_rewritten_table_does_not_look_empty() {
     let rewrite = |table| format!("ALTER TABLE {table} ADD added uuid DEFAULT gen_random_uuid()");
-    for database in editions() {
+    in_both_editions(|edition| {
+        let database = edition.database(cluster());
         let mut inbox = Inbox::new(&database);
         inbox.fill(4);
         let session = &mut inbox.session;
@@ -127,7 +131,7 @@ fn g10_a_rewritten_table_does_not_look_empty() {
             claim.join().unwrap()
         });
         assert!(matches!(result, Ok(false)) || sqlstate(result) == "40001");
-    }
+    });
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The collation of an argument changes no result. PL/pgSQL passes it on to all text variables.
 
-use super::session::{Edition, in_both_editions};
+use crate::editions::{Edition, in_both_editions};
 
 /// `loose` ignores case and punctuation, so it finds `m` equal to `M`, and `-` empty.
 const DOMAINS: &str = r#"

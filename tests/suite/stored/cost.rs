@@ -1,7 +1,8 @@
 //! A call costs what it returns. Each test counts pages and rows at one size, and at ten times that
 //! size.
 
-use super::session::{ACCOUNT, Edition, LINE, ORDER, SKIPPING_LINE, Session, in_both_editions};
+use super::session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session};
+use crate::editions::{Edition, in_both_editions};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Cost {

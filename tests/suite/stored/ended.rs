@@ -1,6 +1,7 @@
 //! Messages for an instance that has expired, or that an operator has closed (G6, G7).
 
-use super::session::{ACCOUNT, LINE, SKIPPING_LINE, Session, in_both_editions};
+use super::session::{ACCOUNT, LINE, SKIPPING_LINE, Session};
+use crate::editions::in_both_editions;
 
 /// `account`, with a type that makes its instances expire.
 const ENDING_ACCOUNT: &str = r#"SELECT inbox_declare_sequence('account', '1 day', ordering => 'position',

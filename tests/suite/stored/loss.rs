@@ -2,7 +2,8 @@
 
 use inbox_test_support::Database;
 
-use super::session::{ACCOUNT, LINE, ORDER, Session, in_both_editions, server};
+use super::session::{ACCOUNT, LINE, ORDER, Session, server};
+use crate::editions::in_both_editions;
 
 #[test]
 fn an_id_under_a_second_type_without_a_context_is_refused() {
@@ -252,7 +253,7 @@ fn a_latin1_database_records_a_failure_once_its_text_is_escaped() {
             format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'");
         server().sql("postgres", &create).unwrap();
         let mut session = Session::new(&Database::named(server(), &name));
-        session.run(&edition.installation());
+        session.run(edition.installation());
 
         let fail = |error: &str| {
             format!(

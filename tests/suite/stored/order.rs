@@ -1,6 +1,7 @@
 //! Stored messages run in order, and none is stuck (G6, G7).
 
-use super::session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session, in_both_editions};
+use super::session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session};
+use crate::editions::in_both_editions;
 
 /// Message 2 is put while the handler of message 1 runs. Then `deliver` brings message 3.
 fn assert_no_overtaking(deliver: impl Fn(&mut Session) + Sync) {

@@ -2,7 +2,8 @@
 
 use inbox_test_support::dump::SlowDump;
 
-use super::session::{ACCOUNT, EDITIONS, LINE, ORDER, Session, in_both_editions, start_server};
+use super::session::{ACCOUNT, LINE, ORDER, Session, start_server};
+use crate::editions::{EDITIONS, in_both_editions};
 
 /// A consumer of each kind.
 const CONSUMERS: [&str; 4] = ["billing", "line", "account", "order"];

@@ -2,8 +2,9 @@
 
 use super::{
     cost::{ALL, Cost, Growth, Ordering, assert_growth, measure},
-    session::{Session, in_both_editions},
+    session::Session,
 };
+use crate::editions::in_both_editions;
 
 fn assert_constant(size: u64, scenario: impl Fn(&mut Session, &str, u64) -> Cost + Sync) {
     in_both_editions(|edition| assert_growth(edition, Growth::Constant, size, &scenario));

@@ -2,8 +2,9 @@
 
 use super::{
     cost::{Growth, assert_growth, measure},
-    session::{SKIPPING_LINE, Session, in_both_editions},
+    session::{SKIPPING_LINE, Session},
 };
+use crate::editions::in_both_editions;
 
 fn dead_letters(session: &mut Session, name: &str, count: u64) {
     session.run(&format!(

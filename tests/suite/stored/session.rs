@@ -1,17 +1,13 @@
 //! Sessions that show results as psql does. A message is the SQL of its arguments, such as
 //! `'line', 'm1', 'c', 'x'`, so that a test can pass it to any function of the protocol.
 
-use std::{
-    sync::{
-        OnceLock,
-        atomic::{AtomicU32, Ordering},
-    },
-    thread,
-};
+use std::sync::OnceLock;
 
 use inbox_test_support::{Database, inbox::server_error};
 use postgres::{Client, Error, SimpleQueryMessage, error::DbError};
 use throwaway_cluster::Cluster;
+
+use crate::editions::Edition;
 
 /// The sequence `line`, ordered by arrival.
 pub const LINE: &str = "SELECT inbox_declare_sequence('line', ordering => 'arrival')";
@@ -29,37 +25,10 @@ pub const ORDER: &str = r#"SELECT inbox_declare_sequence('order', '1 day', '[
     {"type": "paid", "optional": true, "releaseCondition": {"predecessor": "placed"}},
     {"type": "noted", "optional": true}]')"#;
 
-#[derive(Debug, Clone, Copy)]
-pub enum Edition {
-    Extension,
-    InboxSql,
-}
-
-pub const EDITIONS: [Edition; 2] = [Edition::Extension, Edition::InboxSql];
-
-/// Runs a test for each edition, in a thread whose name a failure shows.
-pub fn in_both_editions(test: impl Fn(Edition) + Sync) {
-    let name = thread::current().name().unwrap_or_default().to_owned();
-    let failed = EDITIONS.into_iter().filter(|&edition| {
-        let thread = thread::Builder::new().name(format!("{name} ({edition:?})"));
-        thread::scope(|scope| {
-            let running = thread.spawn_scoped(scope, || test(edition));
-            running.unwrap().join().is_err()
-        })
-    });
-    let failed: Vec<Edition> = failed.collect();
-    assert!(failed.is_empty(), "failed in {failed:?}");
-}
-
-/// Starts a server with a template for each edition. Autovacuum would change the costs at random.
+/// Autovacuum would change the costs at random.
 pub fn start_server() -> Cluster {
     let builder = Cluster::builder().fsync(false);
-    let cluster = builder.setting("autovacuum", "off").start().unwrap();
-    for edition in EDITIONS {
-        cluster.createdb(edition.template()).unwrap();
-        Database::named(&cluster, edition.template()).execute(&edition.installation());
-    }
-    cluster
+    builder.setting("autovacuum", "off").start().unwrap()
 }
 
 pub fn server() -> &'static Cluster {
@@ -68,32 +37,6 @@ pub fn server() -> &'static Cluster {
 }
 
 impl Edition {
-    pub fn template(self) -> &'static str {
-        match self {
-            Self::Extension => "with_extension",
-            Self::InboxSql => "with_inbox_sql",
-        }
-    }
-
-    pub fn installation(self) -> String {
-        match self {
-            Self::Extension => "CREATE EXTENSION sequential_inbox".to_owned(),
-            Self::InboxSql => {
-                let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../client/inbox.sql");
-                std::fs::read_to_string(file).unwrap()
-            }
-        }
-    }
-
-    /// Creates a database with this edition on a server from [`start_server`].
-    pub fn database(self, cluster: &Cluster) -> Database {
-        static NUMBER: AtomicU32 = AtomicU32::new(1);
-        let name = format!("stored_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-        let create = format!("CREATE DATABASE {name} TEMPLATE {}", self.template());
-        cluster.sql("postgres", &create).unwrap();
-        Database::named(cluster, &name)
-    }
-
     /// Opens a session in a new database, and runs these declarations.
     pub fn session(self, declarations: &[&str]) -> Session {
         let mut session = Session::new(&self.database(server()));
