@@ -38,6 +38,8 @@ fn a_file_only_uses_files_below_it() {
     let files = files(&LAYERS);
     for (place, (file, code)) in files.iter().enumerate() {
         let functions = names_after("REPLACE FUNCTION @extschema@.", code);
+        // Its overloads have the names of the functions that they call.
+        let functions = functions.filter(|_| !file.ends_with("/uuid.sql"));
         for name in functions.chain(names_after("REPLACE VIEW @extschema@.", code)) {
             for (below, code) in &files[..place] {
                 // A call or a FROM clause, and not a name in a string.
