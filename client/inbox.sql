@@ -246,10 +246,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_longest_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_sealed(text, text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claims(text, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_insert_new_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_new_claims(text, text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_has(text, text)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)']),
@@ -347,7 +347,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_declaration_for(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_admit(sequence_type, sequence_instance, text, text, text, bigint, boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
@@ -357,7 +358,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_is_later_retry(bigint, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_sort_dead_letters(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_rejoin_line(sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
@@ -1254,7 +1256,8 @@ COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was 
 COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
     'when the inbox handed it out or an operator skipped it; NULL: not yet';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS
+    'failures before this claim; 0: the message of a stream was stored with it';
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 COMMENT ON TABLE @extschema@.inbox_claim_1 IS
@@ -1848,8 +1851,9 @@ BEGIN
 END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
--- transaction inserts or deletes the same claim. Takes the gate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text) RETURNS boolean
+-- transaction inserts or deletes the same claim. "failures" becomes its attempts. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text, failures integer DEFAULT NULL)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
@@ -1882,16 +1886,16 @@ BEGIN
     ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
         RETURN false;
     ELSIF current_table = 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     ELSE
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
@@ -1974,20 +1978,24 @@ END $$;
 
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
--- them since. Expects the gate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
+-- them since. "failures" has the attempts of each. Expects the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[], failures integer[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE @extschema@._inbox_enter_ring() % 3
     WHEN 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
     WHEN 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
     WHEN 2 THEN
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
     END CASE;
 END $$;
 
@@ -2445,7 +2453,7 @@ BEGIN
     EXECUTE format(
         'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
          SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
-         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE
+         %s AND num_nonnulls(c.attributes, c.processed_at, nullif(c.attempts, 0)) > 0 FOR KEY SHARE
              ON CONFLICT DO NOTHING', claims);
     EXECUTE format(
         'SELECT min(c.claimed_at), max(c.claimed_at), '
@@ -2819,6 +2827,9 @@ END $$;
 -- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
 -- then only has old claims.
 --
+-- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
+-- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
+--
 -- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
 -- name.
 
@@ -2942,7 +2953,8 @@ BEGIN
         -- This raises 40001 if the claim was given back after the snapshot.
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key
         FOR KEY SHARE;
-        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key, CASE purpose WHEN 'stored' THEN 0 END)
+        THEN
             RETURN false;
         ELSIF purpose <> 'claimed' THEN
             RETURN true;
@@ -3354,15 +3366,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    in_ring boolean := declared.name IS NULL
+    now      timestamptz := clock_timestamp();
+    in_ring  boolean := declared.name IS NULL
         OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type    text;
-    ids     text[];
+    type     text;
+    ids      text[];
+    failures integer[];
 BEGIN
     FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
-        ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
-        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
+        SELECT array_agg(c.key), array_agg(c.attempts) INTO ids, failures
+        FROM (
+            SELECT keys[p.n] COLLATE "C", CASE WHEN declared.name IS NOT NULL AND p.state <> 'PROCESSED' THEN 0 END
+            FROM unnest(ns, states) AS p (n, state) WHERE types[p.n] = type ORDER BY 1) AS c (key, attempts);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids, failures);
     END LOOP;
     IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (
@@ -3481,10 +3497,12 @@ CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@._inbox_instance_claim c;
 
--- A message of a stream is processed unless it is stored. Its claim usually does not know when: claimed_at may be the
--- time of a put. The second comparison of the names lets the join start from the message.
+-- A message of a stream is processed unless it is stored. If its claim has 0 attempts, it was stored earlier, and
+-- the time is unknown. The second comparison of the names lets the join start from the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
-SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id, c.processed_at
+SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
+    coalesce(c.processed_at, CASE WHEN m.id IS NULL AND c.attempts IS DISTINCT FROM 0 THEN c.claimed_at END)
+        AS processed_at
 FROM @extschema@._inbox_plain_claim c
 LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
     AND c.consumer = chr(1) || m.message_type
@@ -4857,10 +4875,11 @@ BEGIN
 END $$;
 
 -- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
--- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
+-- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line". For
+-- "purpose", see _inbox_insert_claim().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
+    purpose text, OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
@@ -4872,7 +4891,7 @@ BEGIN
         -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
         instance := @extschema@._inbox_lock_context(declared, context);
     END IF;
-    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
     IF is_claimed THEN
         SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND m.idempotence_id = key),
@@ -5282,6 +5301,9 @@ BEGIN
             instance := @extschema@._inbox_open_line(declared, instance);
         END IF;
         stored := @extschema@._inbox_store_message(message, payload);
+        IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
+            PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
+        END IF;
     END IF;
     IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
         PERFORM @extschema@._inbox_message_has_passed(old);
@@ -5605,7 +5627,8 @@ END $$;
 -- line. Locks of instances come before claims: if a failure has started a line while this waited for the claim, the
 -- inner block gives the claim back, and this begins again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
-    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text)
+    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text,
+    purpose text)
 RETURNS record
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5614,7 +5637,7 @@ BEGIN
     LOOP
         PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
-            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key);
+            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key, purpose);
             EXIT WHEN line.new_line IS NOT TRUE;
             RAISE SQLSTATE 'IB001';
         EXCEPTION
@@ -5634,6 +5657,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
+    purpose text := CASE WHEN will_process THEN 'processed' ELSE 'stored' END;
     line    record;
     lock    record;
     known   @extschema@.sequenced_message;
@@ -5650,16 +5674,16 @@ BEGIN
         END;
         verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
         IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance.id,
-            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
+            CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
         THEN
             RETURN;
         END IF;
         is_stored := @extschema@._inbox_is_stored(type, key);
     ELSE
         IF is_stored THEN
-            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key);
+            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
         ELSE
-            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key);
+            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
         END IF;
         IF NOT line.is_claimed THEN
             RETURN;

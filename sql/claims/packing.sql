@@ -77,7 +77,7 @@ BEGIN
     EXECUTE format(
         'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
          SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
-         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE
+         %s AND num_nonnulls(c.attributes, c.processed_at, nullif(c.attempts, 0)) > 0 FOR KEY SHARE
              ON CONFLICT DO NOTHING', claims);
     EXECUTE format(
         'SELECT min(c.claimed_at), max(c.claimed_at), '

@@ -50,8 +50,9 @@ BEGIN
 END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
--- transaction inserts or deletes the same claim. Takes the gate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text) RETURNS boolean
+-- transaction inserts or deletes the same claim. "failures" becomes its attempts. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text, failures integer DEFAULT NULL)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
@@ -84,16 +85,16 @@ BEGIN
     ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
         RETURN false;
     ELSIF current_table = 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     ELSE
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
@@ -175,20 +176,24 @@ END $$;
 
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
--- them since. Expects the gate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
+-- them since. "failures" has the attempts of each. Expects the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[], failures integer[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE @extschema@._inbox_enter_ring() % 3
     WHEN 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
     WHEN 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
     WHEN 2 THEN
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
     END CASE;
 END $$;
 

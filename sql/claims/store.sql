@@ -10,6 +10,9 @@
 -- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
 -- then only has old claims.
 --
+-- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
+-- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
+--
 -- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
 -- name.
 
@@ -133,7 +136,8 @@ BEGIN
         -- This raises 40001 if the claim was given back after the snapshot.
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key
         FOR KEY SHARE;
-        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key, CASE purpose WHEN 'stored' THEN 0 END)
+        THEN
             RETURN false;
         ELSIF purpose <> 'claimed' THEN
             RETURN true;

@@ -100,15 +100,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    in_ring boolean := declared.name IS NULL
+    now      timestamptz := clock_timestamp();
+    in_ring  boolean := declared.name IS NULL
         OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type    text;
-    ids     text[];
+    type     text;
+    ids      text[];
+    failures integer[];
 BEGIN
     FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
-        ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
-        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
+        SELECT array_agg(c.key), array_agg(c.attempts) INTO ids, failures
+        FROM (
+            SELECT keys[p.n] COLLATE "C", CASE WHEN declared.name IS NOT NULL AND p.state <> 'PROCESSED' THEN 0 END
+            FROM unnest(ns, states) AS p (n, state) WHERE types[p.n] = type ORDER BY 1) AS c (key, attempts);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids, failures);
     END LOOP;
     IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (

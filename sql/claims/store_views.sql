@@ -17,10 +17,12 @@ CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@._inbox_instance_claim c;
 
--- A message of a stream is processed unless it is stored. Its claim usually does not know when: claimed_at may be the
--- time of a put. The second comparison of the names lets the join start from the message.
+-- A message of a stream is processed unless it is stored. If its claim has 0 attempts, it was stored earlier, and
+-- the time is unknown. The second comparison of the names lets the join start from the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
-SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id, c.processed_at
+SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
+    coalesce(c.processed_at, CASE WHEN m.id IS NULL AND c.attempts IS DISTINCT FROM 0 THEN c.claimed_at END)
+        AS processed_at
 FROM @extschema@._inbox_plain_claim c
 LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
     AND c.consumer = chr(1) || m.message_type

@@ -4,7 +4,8 @@
 -- line. Locks of instances come before claims: if a failure has started a line while this waited for the claim, the
 -- inner block gives the claim back, and this begins again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
-    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text)
+    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text,
+    purpose text)
 RETURNS record
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -13,7 +14,7 @@ BEGIN
     LOOP
         PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
-            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key);
+            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key, purpose);
             EXIT WHEN line.new_line IS NOT TRUE;
             RAISE SQLSTATE 'IB001';
         EXCEPTION
@@ -33,6 +34,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     OUT rejected_because text)
 LANGUAGE plpgsql AS $$
 DECLARE
+    purpose text := CASE WHEN will_process THEN 'processed' ELSE 'stored' END;
     line    record;
     lock    record;
     known   @extschema@.sequenced_message;
@@ -49,16 +51,16 @@ BEGIN
         END;
         verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
         IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance.id,
-            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
+            CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
         THEN
             RETURN;
         END IF;
         is_stored := @extschema@._inbox_is_stored(type, key);
     ELSE
         IF is_stored THEN
-            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key);
+            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
         ELSE
-            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key);
+            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
         END IF;
         IF NOT line.is_claimed THEN
             RETURN;

@@ -116,10 +116,11 @@ BEGIN
 END $$;
 
 -- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
--- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
+-- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line". For
+-- "purpose", see _inbox_insert_claim().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
+    purpose text, OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
     IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
@@ -131,7 +132,7 @@ BEGIN
         -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
         instance := @extschema@._inbox_lock_context(declared, context);
     END IF;
-    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
     IF is_claimed THEN
         SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND m.idempotence_id = key),

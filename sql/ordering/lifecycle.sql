@@ -47,6 +47,9 @@ BEGIN
             instance := @extschema@._inbox_open_line(declared, instance);
         END IF;
         stored := @extschema@._inbox_store_message(message, payload);
+        IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
+            PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
+        END IF;
     END IF;
     IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
         PERFORM @extschema@._inbox_message_has_passed(old);

@@ -94,7 +94,7 @@ SELECT state, retain_until FROM sequence_instance WHERE name = 'account';
 SELECT decision, released FROM inbox_receive('account', 'a3', '7', 'a', "position" => 3);
 SELECT idempotence_id, released FROM inbox_next(consumers => '{account}');
 SELECT processed, next_position FROM inbox_sequences WHERE sequence_name = 'account';
-SELECT id2, kind, processed_at IS NOT NULL AS has_time FROM inbox_claims WHERE id1 = 'account' ORDER BY 1;
+SELECT id2, kind, processed_at IS NOT NULL AS is_processed FROM inbox_claims WHERE id1 = 'account' ORDER BY 1;
 SELECT decision FROM inbox_receive('account', 'a5', '7', 'a', "position" => 5);
 -- A declaration can give it an end, and take it away. The inbox still knows all messages.
 SELECT inbox_declare_sequence('account', '1 day', '[{"type": "account"}, {"type": "closed", "final": true}]', 'position');

@@ -35,6 +35,41 @@ fn the_time_of_a_put_is_not_the_time_of_processing() {
     });
 }
 
+/// Only a message that runs at its delivery is processed at the time of its claim.
+#[test]
+fn a_message_of_a_stream_has_its_time_unless_it_was_stored() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[LINE, ACCOUNT]);
+        for consumer in ["line", "account"] {
+            let message = |id, context, position| {
+                format!("'{consumer}', '{id}', '{context}', 'x', \"position\" => {position}")
+            };
+            let batch = |call, id, context, position| {
+                format!(
+                    "BEGIN; SELECT inbox_{call}_batch('{consumer}', '{{{id}}}', '{{{context}}}', '{{x}}',
+                         positions => '{{{position}}}');"
+                )
+            };
+            session.process(&message("taken", "a", 1));
+            session
+                .run(&(batch("take", "taken in a batch", "b", 1) + "SELECT inbox_done(); COMMIT"));
+            session.put(&message("put", "c", 1));
+            session.run(&(batch("put", "put in a batch", "c", 2) + "COMMIT"));
+            session.run(&format!("SELECT inbox_take({})", message("waited", "c", 3)));
+            session.run(&(batch("take", "waited in a batch", "c", 4) + "COMMIT"));
+            session.drain(consumer);
+            session.expect(
+                &format!(
+                    "SELECT count(*), string_agg(id2, ',' ORDER BY id2) FILTER (WHERE processed_at IS NOT NULL)
+                     FROM inbox_claims WHERE id1 = '{consumer}'"
+                ),
+                "6|taken,taken in a batch",
+            );
+        }
+        session.expect("SELECT count(*) FROM inbox_messages", "0");
+    });
+}
+
 #[test]
 fn a_lookup_by_consumer_finds_each_of_its_types() {
     in_both_editions(|edition| {
