@@ -100,6 +100,9 @@ BEGIN
         IF retries IS NOT NULL THEN
             requeued := @extschema@._inbox_due_retries(lines, requeues_left);
             PERFORM @extschema@._inbox_try_requeue(declared, requeued);
+            -- They have new due times, which are earlier if the clock was set back.
+            SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
+            INTO since FROM unnest(requeued) AS r (id);
             tried := tried || retries;
             requeues_left := requeues_left - greatest(cardinality(requeued), 1);
             IF requeues_left <= 0 THEN     -- only the queue READY has no retries
