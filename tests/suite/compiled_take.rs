@@ -11,7 +11,7 @@ use inbox_test_support::{
 use crate::editions::{EDITIONS, in_both_editions};
 
 const SET_UP: &str = r#"
-CREATE TABLE ledger ();
+CREATE TABLE IF NOT EXISTS ledger ();
 SELECT inbox_declare_sequence('line', ordering => 'arrival');
 SELECT inbox_declare_sequence('numbers', ordering => 'position');
 SELECT inbox_declare_sequence('typed line', messages => '[{"type": "a"}, {"type": "b"}]', ordering => 'arrival');
