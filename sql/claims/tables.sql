@@ -19,8 +19,7 @@ COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was 
 COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
 COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
     'when the inbox handed it out or an operator skipped it; NULL: not yet';
-COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS
-    'failures before this claim; 0: the message of a stream was stored with it';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
 COMMENT ON TABLE @extschema@.inbox_claim_1 IS
