@@ -163,9 +163,10 @@ fn an_index_may_be_replaced_or_dropped() {
 #[test]
 fn added_columns_defaults_and_indexes_are_maintained() {
     for session in &mut each_script() {
-        for (table, time) in [
-            ("inbox_claim_0", "claimed_at"),
-            ("sequential_inbox_idempotence", "created_at"),
+        // `other` is a column that a new claim leaves to its default.
+        for (table, time, other) in [
+            ("inbox_claim_0", "claimed_at", "attributes"),
+            ("sequential_inbox_idempotence", "created_at", "attempts"),
         ] {
             for (change, fact) in [
                 (
@@ -177,8 +178,8 @@ fn added_columns_defaults_and_indexes_are_maintained() {
                     "count(x) = count(*)",
                 ),
                 (
-                    "ALTER attempts SET DEFAULT 0",
-                    "count(attempts) > count(*) / 2",
+                    &format!("ALTER {other} SET DEFAULT '0'"),
+                    &format!("count({other}) > count(*) / 2"),
                 ),
                 (
                     &format!("ALTER {time} SET DEFAULT now()"),

@@ -281,7 +281,8 @@ pub fn a_stored_payload_is_not_sent_back(run: &mut Run) {
         store(run, &message, 0);
         expect(run, &message);
         let (mut log, hex) = (server_log(&run.database), hex(payload.as_bytes()));
-        log.retain(|line| line.contains(&payload) || line.contains(&hex));
+        // An error's text may quote it, as SQLAlchemy's does, so only a whole value counts.
+        log.retain(|line| line.contains(&format!(" '{payload}'")) || line.contains(&hex));
         // After an error, the server repeats the statement, into which Django has put the parameters.
         log.retain(|line| !line.starts_with("STATEMENT:"));
         assert_eq!((run.calls(), log.len()), (2, 2), "{log:#?}");
