@@ -1,0 +1,47 @@
+# A take that has waited for the claim of its message looks again: the message may have failed meanwhile (G1, G5, G6).
+
+setup { CALL start_again(); }
+setup { DO $$ BEGIN PERFORM inbox_declare_sequence('line', ordering => 'arrival'); END $$; }
+
+session failing
+step f_begin        { BEGIN; }
+step f_plain_due    { SELECT inbox_record_failure('plain', 'm1', NULL, 'p', 'broken', backoff => '0'); }
+step f_plain_dead   { SELECT inbox_record_failure('plain', 'm1', NULL, 'p', 'broken', max_attempts => 2); }
+step f_plain_later  { SELECT inbox_record_failure('plain', 'm1', NULL, 'p', 'broken', backoff => '1 hour'); }
+step f_in_context   { SELECT inbox_record_failure('line', 'm1', 'k', 'p', 'broken', backoff => '1 hour'); }
+step f_no_payload   { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'elsewhere')); }
+step f_invalid      { SELECT inbox_record_failure('line', 'm1', '', 'p', 'broken'); }
+step f_take         { SELECT inbox_take('line', 'm1', 'k', 'p'); }
+step f_commit       { COMMIT; }
+step f_rollback     { ROLLBACK; }
+
+session taking
+step t_plain        { SELECT inbox_take('plain', 'm1', NULL, 'p'), inbox_done(); }
+step t_no_context   { SELECT inbox_take('line', 'm1', NULL, 'p'), inbox_done(); }
+step t_take         { SELECT inbox_take('line', 'm1', 'k', 'p'), inbox_done(); }
+step t_stored       { SELECT idempotence_id, context_id, status, waits_for = ARRAY['the next poll'] AS has_no_place FROM inbox_messages ORDER BY 1; }
+
+session neighbour
+step n_fail         { SELECT inbox_record_failure('line', 'm0', 'k', 'p', 'broken', backoff => '0'); }
+step n_lock         { BEGIN; SELECT inbox_take('line', 'm0', 'k'); }
+step n_rollback     { ROLLBACK; }
+step n_poll         { SELECT id FROM inbox_poll('line'); }
+
+# A retry that has just become a dead letter, or got a new backoff, does not run. One that is due again does.
+permutation f_plain_due f_begin f_plain_dead t_plain f_commit t_stored
+permutation f_plain_due f_begin f_plain_later t_plain f_commit t_stored
+permutation f_plain_due f_begin f_plain_due t_plain f_commit t_stored
+
+# A failure with a context stops a delivery of the same id without one. Otherwise both would run.
+permutation f_begin f_in_context t_no_context f_commit t_stored
+
+# The context has got a line during the wait, so the message joins it. If a handler has that line, it gets its place later.
+permutation f_begin f_take t_take n_fail f_rollback t_stored n_poll
+permutation f_begin f_take t_take n_fail n_lock f_rollback t_stored n_rollback n_poll
+
+# A resend that must leave its old line cannot be stored without a place, and must not wait for the new line while it
+# has the claim. It raises 40001, and succeeds when it is repeated.
+permutation f_begin f_no_payload t_take n_fail n_lock f_commit n_rollback t_stored t_take t_stored
+
+# If it knew of its stored copy from the start, it gives the claim back and waits for the line instead.
+permutation f_invalid f_begin f_take t_take n_fail n_lock f_rollback n_rollback t_stored n_poll

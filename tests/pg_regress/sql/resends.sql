@@ -1,0 +1,57 @@
+-- What a delivery does to a stored copy of its message (G1, G8). ../cases.sql has the helpers.
+\set ECHO none
+\getenv folder PG_ABS_SRCDIR
+\i :folder/cases.sql
+\set ECHO all
+
+-- An invalid dead letter yields to a valid resend, but no longer once an operator has forced it and it has failed again.
+SELECT dies('numbers', 'n1', place => 0), stores('numbers'), takes('numbers', 'n1'), stores('numbers');
+SELECT dies('numbers', 'n2', place => 0), inbox_force(row_of('numbers', 'n2')), dies('numbers', 'n2', place => 0),
+    takes('numbers', 'n2'), stores('numbers');
+ROLLBACK TO clean;
+
+-- It does not yield to a delivery without a context, which would run outside the order.
+SELECT dies('numbers', 'n1', place => 0), takes('numbers', 'n1', NULL), stores('numbers');
+ROLLBACK TO clean;
+
+-- One whose context was invalid yields to a delivery with a valid context or none. It is gone then, and cannot run twice.
+SELECT dies('line', 'm1 m2 m3', ''), takes('line', 'm1'), takes('line', 'm2', NULL), puts('line', 'm3'), stores('line');
+ROLLBACK TO clean;
+
+-- A dead letter that was rejected for its position yields to a resend, but is not replaced by one that is rejected, too.
+SELECT takes('numbers', 'n1 x1 y1'), takes('numbers', 'x1', payload => 'new'), stores('numbers');
+SELECT encode(payload, 'escape') FROM sequenced_message WHERE id = row_of('numbers', 'x1');
+SELECT takes('numbers', 'x1', place => 2), puts('numbers', 'y1', place => 3), stores('numbers');
+ROLLBACK TO clean;
+
+-- It needs the payload for that.
+SELECT takes('numbers', 'n1 x1'), inbox_take('numbers', 'x1', 'k', "position" => 2), stores('numbers');
+ROLLBACK TO clean;
+
+-- One that was rejected because its instance has ended stays, even if it could run now.
+SELECT takes('steps', 'b1'), closes('steps'), takes('steps', 'a1 b1'), stores('steps');
+ROLLBACK TO clean;
+
+-- A failure that inbox_fail() stored without a payload needs its resend, and takes its content from that.
+SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k')), takes('line', 'm2'), puts('line', 'm1', payload => 'new'), stores('line');
+SELECT id, payload_text FROM inbox_poll('line');
+ROLLBACK TO clean;
+
+-- But a resend under another name does not replace it: both would run.
+SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k')), takes('line', 'm1', NULL), stores('line');
+ROLLBACK TO clean;
+
+-- Nor does a resend without a payload, or any resend of a failed tombstone.
+SELECT inbox_fail('plain', 'm1'), inbox_take('plain', 'm1'), dies('plain', 'm2', NULL, payload => NULL), takes('plain', 'm2', NULL),
+    stores('plain');
+ROLLBACK TO clean;
+
+-- After a retry, it is an ordinary stored message, which its resend takes.
+SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k')), inbox_retry(row_of('line', 'm1')), fails('line', 'm1', payload => 'new');
+SELECT id, payload_text, attempts FROM inbox_poll('line');
+ROLLBACK TO clean;
+
+-- A message without a payload that has never run is an ordinary dead letter, too.
+SELECT decision FROM inbox_receive('steps.b', 'b1', 'k');
+SELECT closes('steps'), takes('steps', 'a1 b1'), stores('steps');
+ROLLBACK;
