@@ -106,6 +106,36 @@ END $$;
 CREATE FUNCTION closes(consumer text, context text = 'k') RETURNS boolean LANGUAGE sql
 RETURN inbox_close(inbox_sequence(consumer, context));
 
+-- Takes or puts messages, written as id, id/context or id/ (none), as a batch. Returns the answers, the state of k,
+-- what is stored, and what polls deliver afterwards. Rolls that back, and complains if single calls differ.
+CREATE FUNCTION batch(verb text, consumer text, messages text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    ids      text[] := ARRAY(SELECT split_part(m, '/', 1) FROM string_to_table(messages, ' ') AS m);
+    contexts text[] := ARRAY(
+        SELECT CASE WHEN m !~ '/' THEN 'k' ELSE nullif(split_part(m, '/', 2), '') END FROM string_to_table(messages, ' ') AS m);
+    outcomes text[];
+    outcome  text;
+BEGIN
+    FOR run IN 1 .. 2 LOOP
+        BEGIN
+            IF run = 1 THEN
+                EXECUTE format('SELECT array_to_string(inbox_%s_batch($1, $2, $3, $4, $5, $6), '' '')', verb) INTO outcome
+                USING consumer, ids, contexts, array_fill('p'::bytea, ARRAY[cardinality(ids)]),
+                    ARRAY(SELECT type_for(consumer, id) FROM unnest(ids) AS id), ARRAY(SELECT position_for(id) FROM unnest(ids) AS id);
+            ELSE
+                outcome := (SELECT string_agg(answers(verb, consumer, id, context, NULL, NULL, 'p'), ' ')
+                    FROM unnest(ids, contexts) AS m (id, context));
+            END IF;
+            outcome := concat_ws(', ', outcome, state_of(consumer), stores(consumer), 'then ' || works(consumer));
+            RAISE SQLSTATE 'UNDO0';
+        EXCEPTION
+            WHEN SQLSTATE 'UNDO0' THEN outcomes[run] := outcome;
+            WHEN OTHERS THEN RETURN SQLSTATE;
+        END;
+    END LOOP;
+    RETURN outcomes[1] || CASE WHEN outcomes[1] <> outcomes[2] THEN ' BUT SINGLE CALLS: ' || outcomes[2] ELSE '' END;
+END $$;
+
 -- In "steps", b comes after a, c after b, and x at any time. "queue" is the same with keepOrder. The consumer "plain"
 -- has no sequence.
 DO $$

@@ -54,4 +54,38 @@ ROLLBACK TO clean;
 -- A message without a payload that has never run is an ordinary dead letter, too.
 SELECT decision FROM inbox_receive('steps.b', 'b1', 'k');
 SELECT closes('steps'), takes('steps', 'a1 b1'), stores('steps');
+ROLLBACK TO clean;
+
+-- A retry of the lower level without a payload is stored and READY, so a put of it is a duplicate and a take runs it.
+SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k')), inbox_retry(row_of('line', 'm1')), puts('line', 'm1'), takes('line', 'm1');
+ROLLBACK TO clean;
+
+-- The errors of a dead letter note a resend with another payload, once. Those of a retry do not.
+SELECT dies('plain', 'm1 m2', NULL), fails('plain', 'm3', NULL, delay => '1 hour'), takes('plain', 'm1 m1 m3', NULL, payload => 'other'),
+    takes('plain', 'm2', NULL), inbox_take('plain', 'm2');
+SELECT idempotence_id, jsonb_array_length(errors) FROM sequenced_message ORDER BY id;
+ROLLBACK TO clean;
+
+-- A resend that is too large does not replace a dead letter, and adds no second one.
+SELECT takes('numbers', 'n1 x1'), inbox_take('numbers', 'x1', 'k', 'p', "position" => 2, message_key => repeat('x', 1048577)::bytea),
+    stores('numbers');
+ROLLBACK TO clean;
+
+-- Only a substitute id keeps its invalid dead letter from yielding, not one that merely looks similar.
+SELECT dies('numbers', id, id, place => 0), takes('numbers', id, id, place => 1) FROM unnest(ARRAY['invalid:1', repeat('x', 72)]) AS id;
+SELECT dies('plain', repeat('x', 1025), NULL);
+SELECT takes('plain', idempotence_id, NULL), inbox_take_batch('plain', ARRAY[idempotence_id], payloads => '{p}') FROM inbox_messages;
+-- Once an operator has let that dead letter run, a redelivery makes no new one.
+SELECT inbox_retry(id) FROM inbox_messages;
+SELECT works('plain'), dies('plain', repeat('x', 1025), NULL), stores('plain');
+ROLLBACK TO clean;
+
+-- An invalid dead letter that has run without its context is known under both names.
+SELECT dies('line', repeat('x', 1025));
+SELECT idempotence_id AS substitute, inbox_retry(id) FROM inbox_messages \gset
+SELECT inbox_take_batch('line', ARRAY[:'substitute'], '{k}', '{p}'), stores('line'), takes('line', :'substitute');
+ROLLBACK TO clean;
+
+-- A dead letter whose context was invalid can still be retried after its sequence was dropped.
+SELECT dies('line', 'm1', ''), inbox_drop_sequence('line'), inbox_retry(row_of('line', 'm1')), works('line');
 ROLLBACK;
