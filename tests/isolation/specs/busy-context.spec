@@ -11,6 +11,7 @@ step h_first      { BEGIN; SELECT inbox_take('orders', 'a1', 'order-1', 'p', 'fi
 step h_fail       { BEGIN; SELECT inbox_record_failure('line', 'm0', 'k', 'p', backoff => '1 hour'); }
 step h_fail_plain { BEGIN; SELECT inbox_record_failure('plain', 'm1', NULL, 'p', backoff => '1 hour'); }
 step h_retry      { BEGIN; SELECT inbox_retry(id) FROM inbox_messages WHERE idempotence_id = 'm1'; }
+step h_later      { SELECT inbox_take('plain', 'm2', NULL, 'p'), inbox_take('line', 'm2', 'l', 'p'); }
 step h_done       { DO $$ BEGIN PERFORM inbox_done(); END $$; COMMIT; }
 step h_commit     { COMMIT; }
 step h_rollback   { ROLLBACK; }
@@ -24,6 +25,10 @@ step o_take       { SELECT inbox_take('line', 'm3', 'k', 'p'), inbox_done(); }
 step o_take_batch { SELECT inbox_take_batch('line', ARRAY['m3'], ARRAY['k'], ARRAY['p']::bytea[]), inbox_done(); }
 step o_take_run   { SELECT inbox_take_batch('line', ARRAY['m1'], ARRAY['k']), inbox_done(); }
 step o_plain      { SELECT inbox_take_batch('plain', ARRAY['m1'], NULL, ARRAY['p']::bytea[]), inbox_done(); }
+step o_no_context { SELECT inbox_take('line', 'm2', NULL, 'p'), inbox_done(); }
+step o_reversed   { SELECT inbox_take_batch('plain', ARRAY['m2', 'm1'], NULL, ARRAY['p', 'p']::bytea[]); }
+step o_contexts   { SELECT inbox_take_batch('line', ARRAY['m2', 'm1', 'm2'], ARRAY['l', 'k', 'l'], ARRAY['p', 'p', 'p']::bytea[]), inbox_done(); }
+step o_resume     { SELECT inbox_pause('line'), inbox_resume('line'); }
 step o_due        { SELECT inbox_record_failure('line', 'm1', 'k', 'p', backoff => '0'); }
 step o_no_payload { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k')); }
 step o_put_n1     { SELECT inbox_put('numbers', 'n1', 'k', 'p', "position" => 1); }
@@ -51,6 +56,7 @@ permutation h_first o_put_second h_done o_put_seconds o_poll_order
 
 # A put finds a duplicate without waiting for the handler. A resend that already has a place waits.
 permutation o_put o_put_next h_line o_put_next h_done o_stored
+permutation o_put o_no_context h_line o_put_next h_done o_stored
 permutation o_no_payload o_put_next h_retry o_put h_rollback o_poll
 
 # A poll passes a context that is locked, and goes on with the next one.
@@ -62,6 +68,13 @@ permutation h_fail_plain o_plain h_commit o_stored
 permutation h_plain o_plain h_done
 permutation o_snapshot h_fail_plain h_commit o_plain o_end
 permutation o_snapshot h_fail h_commit o_take_batch o_end
+
+# Messages that a batch takes one by one are locked in sorted order, too. Otherwise these would deadlock.
+permutation h_plain o_snapshot o_reversed h_later h_rollback o_end
+permutation h_line o_contexts h_later h_done
+
+# The instances of a stream do not expire, so resuming it waits for no handler.
+permutation o_put h_line o_resume h_done
 
 # With positions, the loser of a race for an id learns that its context differs.
 permutation h_number o_elsewhere h_done

@@ -8,6 +8,9 @@ step f_begin        { BEGIN; }
 step f_plain_due    { SELECT inbox_record_failure('plain', 'm1', NULL, 'p', 'broken', backoff => '0'); }
 step f_plain_dead   { SELECT inbox_record_failure('plain', 'm1', NULL, 'p', 'broken', max_attempts => 2); }
 step f_plain_later  { SELECT inbox_record_failure('plain', 'm1', NULL, 'p', 'broken', backoff => '1 hour'); }
+step f_plain_bare   { SELECT inbox_fail('plain', 'm1'); }
+step f_retry        { SELECT inbox_retry(id) FROM inbox_dead_letters; }
+step f_lock_record  { SELECT FROM sequenced_message FOR UPDATE; }
 step f_in_context   { SELECT inbox_record_failure('line', 'm1', 'k', 'p', 'broken', backoff => '1 hour'); }
 step f_no_payload   { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'elsewhere')); }
 step f_invalid      { SELECT inbox_record_failure('line', 'm1', '', 'p', 'broken'); }
@@ -18,6 +21,7 @@ step f_rollback     { ROLLBACK; }
 session taking
 step t_plain        { SELECT inbox_take('plain', 'm1', NULL, 'p'), inbox_done(); }
 step t_no_context   { SELECT inbox_take('line', 'm1', NULL, 'p'), inbox_done(); }
+step t_retry        { SELECT inbox_take('line', 'm0', 'k'), inbox_done(); }
 step t_take         { SELECT inbox_take('line', 'm1', 'k', 'p'), inbox_done(); }
 step t_stored       { SELECT idempotence_id, context_id, status, waits_for = ARRAY['the next poll'] AS has_no_place FROM inbox_messages ORDER BY 1; }
 
@@ -31,6 +35,16 @@ step n_poll         { SELECT id FROM inbox_poll('line'); }
 permutation f_plain_due f_begin f_plain_dead t_plain f_commit t_stored
 permutation f_plain_due f_begin f_plain_later t_plain f_commit t_stored
 permutation f_plain_due f_begin f_plain_due t_plain f_commit t_stored
+
+# Nor does a new message, or the resend of a failure without a payload, if it has just failed with one.
+permutation f_begin f_plain_later t_plain f_commit t_stored
+permutation f_plain_bare f_begin f_plain_later t_plain f_commit t_stored
+
+# An invalid dead letter that an operator has just retried no longer yields. Otherwise both would run.
+permutation f_invalid f_begin f_retry t_take f_commit t_stored
+
+# The take of a retry waits for its record, instead of answering that it is not its turn.
+permutation n_fail f_begin f_lock_record t_retry f_commit
 
 # A failure with a context stops a delivery of the same id without one. Otherwise both would run.
 permutation f_begin f_in_context t_no_context f_commit t_stored

@@ -55,4 +55,8 @@ ROLLBACK TO clean;
 
 -- A resend that leaves its old context affects both, so the given order counts.
 SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k')), batch('take', 'line', 'm2 m1/a'), batch('take', 'line', 'm1/z m2');
+ROLLBACK TO clean;
+
+-- A stored message that occurs twice runs once.
+SELECT puts('plain', 'm1', NULL), batch('take', 'plain', 'm1/ m1/');
 ROLLBACK;

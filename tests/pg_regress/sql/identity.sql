@@ -71,4 +71,26 @@ ROLLBACK TO clean;
 
 -- A consumer cannot have the name under which a stream keeps its claims.
 SELECT takes(chr(1) || 'line', 'm1', NULL);
+ROLLBACK TO clean;
+
+-- With a context, one id can fail under two types, and a take of one type does not take the other.
+SELECT puts('steps', 'm', type => 'steps.a'), puts('steps', 'm', type => 'steps.x'), takes('steps', 'm', type => 'steps.x'),
+    dies('steps', 'm', type => 'steps.a'), dies('steps', 'm', type => 'steps.x');
+ROLLBACK TO clean;
+
+-- An undeclared type that another sequence stores conflicts only with the same id, and only with a context.
+SELECT dies('steps', 'm1', type => 'new'), dies('queue', 'm2', type => 'new'), stores('queue'), dies('steps', 'm3', type => 'typed'),
+    fails('typed', 'm3', NULL);
+ROLLBACK TO clean;
+
+-- A sequence that once had no types does not inherit the former types of another one.
+SELECT takes('typed', 'a1'), inbox_declare_sequence('typed', ordering => 'arrival'), takes('line', 'm1'),
+    inbox_declare_sequence('line', messages => '[{"type": "line.a"}]', ordering => 'arrival'),
+    inbox_declare_sequence('line', ordering => 'arrival'), takes('line', 'a1', type => 'typed.a');
+ROLLBACK TO clean;
+
+-- A context needs a sequence, even if the id is stored. A missing id is reported as such, even with a type.
+SELECT puts('plain', 'm1', NULL), takes('plain', 'm1'), (error_of($$SELECT inbox_take('typed', NULL, NULL, 'p', 'typed.a')$$)).state;
+-- Without a valid position, nothing shows that a known id from another context is another message.
+SELECT takes('numbers', 'n1'), takes('numbers', 'n1', 'other', place => 0);
 ROLLBACK;

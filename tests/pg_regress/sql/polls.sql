@@ -29,9 +29,9 @@ SELECT fails('steps', 'a1', delay => '1 hour'), fails('steps', 'a2'), polls('ste
 ROLLBACK TO clean;
 
 -- A READY message is due even if the clock was set back.
-SELECT puts('line', 'm1'), puts('line', 'm2', 'l');
+SELECT puts('line', 'm1'), puts('line', 'm2', 'l'), puts('plain', 'm3', NULL);
 UPDATE sequenced_message SET next_attempt_at = next_attempt_at + '1 day';
-SELECT polls('line', contexts => '{k}'), polls('line');
+SELECT polls('line', contexts => '{k}'), polls('line'), works('plain');
 ROLLBACK TO clean;
 
 -- A run ends at a gap in the positions, but not at the gap that a skipped message leaves in an arrival line.
@@ -75,4 +75,27 @@ ROLLBACK TO clean;
 SELECT (error_of(format('SELECT inbox_poll(%L, %s)', 'line', argument))).state FROM unnest(ARRAY[
     'max_per_context => 0', $$contexts => array_fill('k'::text, '{10001}')$$, 'max_attempts => 0', $$lease => '-1 s'$$,
     $$backoff => '-1 s'$$]) AS argument;
+ROLLBACK TO clean;
+
+-- A sequence does not get the messages of another one, whose type has its name.
+SELECT inbox_declare_sequence('other', messages => '[{"type": "typed"}]'), puts('other', 'm1', type => 'typed'), polls('typed');
+ROLLBACK TO clean;
+
+-- If a resend gets ahead of the head, its context is still returned only once.
+SELECT inbox_fail('steps.a', 'a1', inbox_sequence('steps', 'k')), puts('steps', 'a2 a1'), polls('steps');
+ROLLBACK TO clean;
+
+-- A suspect that has to wait again is not returned behind its predecessor.
+SELECT puts('numbers', 'n2'), inbox_force(row_of('numbers', 'n2')), polls('numbers', lease => '0'), polls('numbers', lease => '0'),
+    polls('numbers'), puts('numbers', 'n1'), polls('numbers'), takes('numbers', 'n1'), polls('numbers');
+ROLLBACK TO clean;
+
+-- One poll requeues at most 100 retries that cannot run, and still returns what is READY behind them.
+SELECT bool_and(inbox_fail('steps.b', 'b' || n, inbox_sequence('steps', n::text), retry_after => '0')) FROM generate_series(1, 105) AS n;
+SELECT puts('steps', 'a1'), polls('steps', 10);
+SELECT state, count(*) FROM inbox_messages GROUP BY 1 ORDER BY 1;
+ROLLBACK TO clean;
+
+-- Postponing a retry by 0 keeps it a retry.
+SELECT fails('line', 'm1'), postpones('line', 'm1', '0'), stores('line');
 ROLLBACK;

@@ -16,6 +16,9 @@ ROLLBACK TO clean;
 
 -- One whose context was invalid yields to a delivery with a valid context or none. It is gone then, and cannot run twice.
 SELECT dies('line', 'm1 m2 m3', ''), takes('line', 'm1'), takes('line', 'm2', NULL), puts('line', 'm3'), stores('line');
+SELECT id, context FROM inbox_poll('line');
+-- If that delivery is rejected, the dead letter stays.
+SELECT dies('numbers', 'x1', ''), takes('numbers', 'n1 x1'), stores('numbers');
 ROLLBACK TO clean;
 
 -- A dead letter that was rejected for its position yields to a resend, but is not replaced by one that is rejected, too.
@@ -77,15 +80,33 @@ SELECT dies('plain', repeat('x', 1025), NULL);
 SELECT takes('plain', idempotence_id, NULL), inbox_take_batch('plain', ARRAY[idempotence_id], payloads => '{p}') FROM inbox_messages;
 -- Once an operator has let that dead letter run, a redelivery makes no new one.
 SELECT inbox_retry(id) FROM inbox_messages;
-SELECT works('plain'), dies('plain', repeat('x', 1025), NULL), stores('plain');
+SELECT works('plain'), dies('plain', repeat('x', 1025), NULL), takes('plain', repeat('x', 1025), NULL), stores('plain');
 ROLLBACK TO clean;
 
--- An invalid dead letter that has run without its context is known under both names.
-SELECT dies('line', repeat('x', 1025));
+-- A dead letter with a substitute id is stored without its type. A batch with that type still finds it.
+SELECT dies('typed', repeat('x', 1025), type => 'typed.a');
 SELECT idempotence_id AS substitute, inbox_retry(id) FROM inbox_messages \gset
-SELECT inbox_take_batch('line', ARRAY[:'substitute'], '{k}', '{p}'), stores('line'), takes('line', :'substitute');
+SELECT inbox_take_batch('typed', ARRAY[:'substitute'], '{k}', '{p}', '{typed.a}'), stores('typed'), takes('typed', :'substitute', type => 'typed.a');
 ROLLBACK TO clean;
 
 -- A dead letter whose context was invalid can still be retried after its sequence was dropped.
-SELECT dies('line', 'm1', ''), inbox_drop_sequence('line'), inbox_retry(row_of('line', 'm1')), works('line');
+SELECT dies('line', 'm1', ''), inbox_drop_sequence('line'), takes('line', 'm1', ''), inbox_retry(row_of('line', 'm1')), works('line');
+ROLLBACK TO clean;
+-- Or after it has got types, which change the key.
+SELECT dies('line', 'a1', '', 'line.a'), inbox_retry(row_of('line', 'a1')),
+    inbox_declare_sequence('line', messages => '[{"type": "line.a"}]', ordering => 'arrival'), works('line');
+ROLLBACK TO clean;
+
+-- A dead letter of an undeclared type yields once that is declared. It keeps its place, or frees the line that it leaves.
+SELECT dies('typed', 'x1'), puts('typed', 'a2'), dies('typed', 'x3', 'l'), puts('typed', 'a4', 'l'),
+    inbox_declare_sequence('typed', messages => '[{"type": "typed.a"}, {"type": "typed.x"}]', ordering => 'arrival'),
+    takes('typed', 'x1'), takes('typed', 'x3', 'm'), stores('typed');
+ROLLBACK TO clean;
+
+-- An invalid message that waits for a retry is no dead letter, and does not yield.
+SELECT dies('line', 'm1', ''), inbox_fail_message(row_of('line', 'm1'), retry_after => '1 hour'), takes('line', 'm1', NULL), stores('line');
+ROLLBACK TO clean;
+
+-- A resend that runs at once is not stored, so the limits on stored content do not apply to it.
+SELECT inbox_fail('plain', 'm1'), inbox_take('plain', 'm1', NULL, 'p', message_key => repeat('x', 1048577)::bytea);
 ROLLBACK;
