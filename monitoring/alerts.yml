@@ -1,4 +1,4 @@
-# Alerts for Prometheus (G7, G8, G9). docs/metrics.md says what to do for each. Adapt the thresholds.
+# Alerts for Prometheus (G7, G8, G9). Each links to the page that says what to do. Adapt the thresholds.
 
 groups:
   - name: sequential_inbox
@@ -53,7 +53,7 @@ groups:
           description: >-
             It has been paused for {{ $value | humanizeDuration }}, and stores every new message. Call
             inbox_resume() if the outage is over.
-          runbook_url: docs/outage.md#resume
+          runbook_url: docs/operating.md#resume
 
       - alert: SequentialInboxWaitingTooLong
         expr: sequential_inbox_oldest_waiting_seconds > 3600 unless last_over_time(sequential_inbox_paused_seconds[15m])
@@ -177,7 +177,7 @@ groups:
           description: >-
             The claim tables have {{ $value | humanize1024 }}B, more than twice as much as a day ago.
             The reason can be more messages, a longer retention, or missing housekeeping.
-          runbook_url: docs/retention.md#choosing-a-retention
+          runbook_url: docs/retention.md#choose-a-retention
 
       # Traffic. These alerts need shared_preload_libraries.
 

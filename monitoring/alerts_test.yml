@@ -52,7 +52,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "It has been paused for 4h 5m 0s, and stores every new message. Call inbox_resume() if the outage is over."
-              runbook_url: "docs/outage.md#resume"
+              runbook_url: "docs/operating.md#resume"
               summary: "billing is still paused"
 
   - interval: 1m
@@ -327,7 +327,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "The claim tables have 1.77GiB, more than twice as much as a day ago. The reason can be more messages, a longer retention, or missing housekeeping."
-              runbook_url: "docs/retention.md#choosing-a-retention"
+              runbook_url: "docs/retention.md#choose-a-retention"
               summary: "The claim tables have doubled within a day"
 
   - interval: 1m

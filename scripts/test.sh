@@ -85,7 +85,7 @@ check_sql() {
     run "SQL in the documentation" scripts/check/docs-sql.sh
     run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
     INBOX_SQL=client/inbox.sql run "the same with inbox.sql" \
-        scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,outage,recipes}.md
+        scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,recipes}.md
     run "reference and metrics" scripts/check/docs-reference.sh
     run "links" scripts/check/docs-links.sh
 }
@@ -100,7 +100,7 @@ check_package() {
 check_with_tools() {
     run "lints of scripts and examples" scripts/lint.sh scripts
     suite "programs for older versions" scripts/check/programs.sh
-    run "programs in the README" scripts/check/docs-programs.sh
+    run "programs in the manual" scripts/check/docs-programs.sh
     run "alerts and exporters" scripts/check/monitoring.sh
     if [ "$PG" = "$default_major" ] || has_debian_server "$PG"; then
         run "PL/pgSQL" scripts/check/plpgsql.sh

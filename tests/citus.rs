@@ -62,7 +62,7 @@ impl Citus {
         Self { nodes, servers }
     }
 
-    /// Follows the steps in docs/scaling.md, first with this version of the inbox. The schema also has the tables of [`Load`].
+    /// Follows the steps in docs/citus.md, first with this version of the inbox. The schema also has the tables of [`Load`].
     fn with_schema(self, name: &str, first_version: &str) -> Self {
         let mut session = Session::new(&self.nodes[0]);
         session.run(&format!("CREATE SCHEMA {name}"));

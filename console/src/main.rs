@@ -1,6 +1,6 @@
 //! A web page for operators of sequential_inbox. It shows what is stuck and why, and retries it.
 //!
-//! `docs/operating.md` and `docs/console.md` describe it for users.
+//! `docs/console.md` describes it for users.
 //! `queries.rs` has the SQL, `actions.rs` what the
 //! buttons do, and the other modules what the browser gets.
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Follows the README: its install command as a role without superuser rights, its SQL, and its Python consumer in an
-# empty folder, with a handler that fails once. The programs of the README and of docs/rust.md must be those in examples/.
+# empty folder, with a handler that fails once. Then runs the program of docs/rust.md. The scripts in scripts/sdk run
+# those of the other clients.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -8,14 +9,12 @@
 . scripts/lib/on-server.sh
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
+# shellcheck source=scripts/lib/docs.sh
+. scripts/lib/docs.sh
 scripts/sdk/python.sh build
 
-# code LANGUAGE: prints the README's blocks of this language.
-code() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" README.md | grep -v '^```'; }
-
-diff <(code python) examples/python/worker.py || fail "the README (<) differs from examples/python/worker.py (>)"
-diff <(awk '/^```/ && is_code { exit } is_code; /^```rust/ { is_code = 1 }' docs/rust.md) \
-    <(sed -n '/^use /,$p' examples/rust/src/main.rs) || fail "docs/rust.md (<) differs from examples/rust (>)"
+diff <(page_code README.md python) examples/python/worker.py ||
+    fail "the README (<) differs from examples/python/worker.py (>)"
 
 name=readme_$$
 folder=$(mktemp -d)
@@ -28,11 +27,20 @@ clean_up() {
 on_database postgres --command="CREATE ROLE $name LOGIN" --command="CREATE DATABASE $name OWNER $name"
 trap clean_up EXIT
 export DATABASE_URL="user=$name dbname=$name"
-code text | grep '^psql ' | bash -e >/dev/null
-code sql | on_database "$DATABASE_URL" --output=/dev/null
+ln -s "$root" "$folder/sequential_inbox"
+page_code README.md text | grep '^psql ' | (cd "$folder" && bash -e >/dev/null)
+
+page_code README.md sql | on_database "$DATABASE_URL" --output=/dev/null
+left=$(on_database "$name" --tuples-only --no-align --command="
+    SELECT name FROM inbox.sequence_type UNION SELECT name FROM inbox.inbox_consumers")
+[ -z "$left" ] || fail "the first SQL of the README has left something behind: $left"
+
+# shellcheck disable=SC2016 # the backticks are Markdown
+sed -n '/^## Write a consumer/,$ { /^```sql$/,/^```$/ { /^```/!p } }' README.md |
+    on_database "$DATABASE_URL" --output=/dev/null
 on_database "$DATABASE_URL" --command="ALTER TABLE ledger ADD attempt serial CHECK (attempt > 1)"
 
-code python >"$folder/worker.py"
+page_code README.md python >"$folder/worker.py"
 "$venv/bin/python" "$folder/worker.py" &
 consumer=$!
 for _ in {1..240}; do
@@ -44,3 +52,6 @@ for _ in {1..240}; do
 done
 [ "$effects" = "evt-1 evt-2" ] || fail "the Python consumer of the README has processed: $effects"
 say "the Python consumer of the README retries, keeps the order and deduplicates"
+
+cargo build --quiet "${other_crates[@]}" --bin program-of-the-guide
+run_page_program docs/rust.md "$target/debug/program-of-the-guide"

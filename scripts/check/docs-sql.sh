@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the SQL of the documentation: each ```sql block, in the order of the page. Each page has a new database with the
-# extension. A block that must not run is marked ```text.
+# extension. A block that must not run is marked ```text, and one that only prepares or checks an example
+# can be in an HTML comment.
 #
 #     scripts/check/docs-sql.sh                    all pages
 #     scripts/check/docs-sql.sh docs/failures.md   some pages
@@ -56,8 +57,11 @@ for group in "${pages[@]}"; do
     IFS=+ read -ra group <<<"$group"
     grep -q '^```sql$' "${group[@]}" || continue
     on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
-    # These two pages install into a schema that is not in the search_path.
-    case ${group[0]} in README.md | docs/tutorial.md) schema=inbox ;; *) schema=public ;; esac
+    # These pages install into a schema that is not in the search_path.
+    case ${group[0]} in
+    README.md | docs/tutorial.md | docs/python.md | docs/node.md | docs/spring.md | docs/rust.md) schema=inbox ;;
+    *) schema=public ;;
+    esac
     on_database "$database" --output=/dev/null \
         --command="SET client_min_messages = warning; CREATE SCHEMA IF NOT EXISTS $schema; SET search_path = $schema" "$install"
     for page in "${group[@]}"; do

@@ -28,6 +28,7 @@ fi
 PATH=$pg_bindir:$PATH
 psql=(psql --no-psqlrc --quiet --set=ON_ERROR_STOP=1 --dbname=postgres --tuples-only --no-align)
 
+"${psql[@]}" --command="CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox"
 awk '/^```sql pg_cron$/ { inside = 1; next } /^```/ { inside = 0 } inside' docs/retention.md |
     "${psql[@]}" --file=- >/dev/null
 
@@ -38,7 +39,7 @@ while [ "$SECONDS" -lt "$deadline" ]; do
         WHERE status IN ('succeeded', 'failed') ORDER BY runid LIMIT 1")
     case $status in
     succeeded)
-        rotations=$("${psql[@]}" --command="SELECT rotations FROM inbox_settings")
+        rotations=$("${psql[@]}" --command="SELECT rotations FROM inbox.inbox_settings")
         [ "$rotations" = 1 ] || fail "the job has succeeded, but has not rotated the ring"
         say "pg_cron: the job of docs/retention.md has run"
         exit 0

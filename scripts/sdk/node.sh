@@ -4,13 +4,15 @@
 #     scripts/sdk/node.sh build             the package, its example and its conformance driver, into target/
 #     scripts/sdk/node.sh lint              linter and type checker
 #     scripts/sdk/node.sh package FOLDER    the file for npm install
-#     scripts/sdk/node.sh test              installs it as its README says, and tests it in both editions
+#     scripts/sdk/node.sh test              installs it as docs/node.md says, and tests it in both editions
 
 caller=$PWD
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
+# shellcheck source=scripts/lib/docs.sh
+. scripts/lib/docs.sh
 
 work=$target/sdk/node
 programs=$EXAMPLES_BUILD/typescript
@@ -48,10 +50,9 @@ install_like_a_user() {
     cp sdk/node/test/* "$1/project"
     sed 's|"./consumer.js"|"sequential-inbox"|' tests/programs/0.6.0/node/worker.ts >"$1/project/worker-0.6.0.ts"
     cd "$1/project"
-    grep '^npm install' "$root/sdk/node/README.md" | bash -e >/dev/null
+    page_code docs/node.md sh | bash -e >/dev/null
     rm -r "$1/sequential_inbox"
-    # shellcheck disable=SC2016 # the backticks are Markdown
-    sed -n '/^```ts$/,/^```$/ { /^```/!p }' "$root/sdk/node/README.md" >readme.ts
+    page_code docs/node.md js >worker.mjs
     node_modules/.bin/tsc
 }
 
@@ -66,6 +67,7 @@ run_tests() {
     export PGDATABASE=sdk_node_$$
     trap clean_up EXIT
     install_like_a_user "$folder"
+    run_page_program docs/node.md node worker.mjs
     for edition in extension inbox.sql; do
         on_database postgres --command="CREATE DATABASE $PGDATABASE TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
         [ "$edition" != extension ] ||

@@ -11,6 +11,8 @@ caller=$PWD
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
+# shellcheck source=scripts/lib/docs.sh
+. scripts/lib/docs.sh
 
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
@@ -84,6 +86,7 @@ test_package() {
         >"$folder/tests/worker_of_0_6_0.py"
     cd "$folder/tests"
     unset PYTHONDONTWRITEBYTECODE
+    run_page_program docs/python.md ../venv/bin/python -c "$(page_code docs/python.md python)"
     for edition in extension inbox.sql; do
         timeout 900 ../venv/bin/python run.py "$edition"
     done

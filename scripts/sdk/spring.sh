@@ -11,6 +11,8 @@ caller=$PWD
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck source=scripts/lib/java.sh
 . scripts/lib/java.sh
+# shellcheck source=scripts/lib/docs.sh
+. scripts/lib/docs.sh
 
 built=$target/sdk/spring
 jar=sequential-inbox-spring-boot-starter-$(project_version).jar
@@ -67,14 +69,21 @@ install_like_a_user() {
     compile -nowarn -cp "${boots[0]}/*" -d test PackageTest.java
 }
 
-# The program of 0.6.0 had Inbox.java in its own package. The README's listener only has to compile.
+# The program of 0.6.0 had Inbox.java in its own package.
 compile_older_program() {
     cp "$root"/tests/programs/0.6.0/spring/* .
     sed -i '1a import sequentialinbox.Inbox;' Orders.java Run.java
-    # shellcheck disable=SC2016 # the backticks are Markdown
-    { grep ^import Orders.java && sed -n '/^```java$/,/^```$/ { /^```/!p }' "$root/sdk/spring/README.md"; } >Billing.java
-    compile -cp "$built/boot4/jars/*" -d older Orders.java Reservation.java Run.java Shop.java Billing.java
+    compile -cp "$built/boot4/jars/*" -d older Orders.java Reservation.java Run.java Shop.java
 }
+
+follow_the_manual() (
+    mkdir -p manual/src/main/java/shop
+    cd manual
+    page_code docs/spring.md xml >pom.xml
+    page_code docs/spring.md java >src/main/java/shop/Payments.java
+    maven compile "$copy_jars" >&2
+    run_page_program docs/spring.md java -XX:TieredStopAtLevel=1 -cp 'target/classes:target/dependency/*' shop.Payments
+)
 
 # new_database EDITION SCHEMA: for the edition inbox.sql, it stays empty.
 new_database() {
@@ -100,6 +109,7 @@ run_tests() {
     trap 'rm -rf "$folder"; drop_database' EXIT
     cd "$folder"
     install_like_a_user
+    follow_the_manual
     compile_older_program
     for edition in extension inbox.sql; do
         for boot in "${boots[@]}"; do

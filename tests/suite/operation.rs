@@ -339,10 +339,10 @@ fn g1_it_works_in_a_database_with_another_encoding() {
     }
 }
 
-/// Follows docs/installation.md.
+/// Follows docs/upgrading.md.
 #[test]
 fn g13_the_schema_can_be_renamed() {
-    let page = include_str!("../../docs/installation.md");
+    let page = include_str!("../../docs/upgrading.md");
     let rename = page
         .split("```text\n")
         .find(|block| block.starts_with("ALTER SCHEMA"))

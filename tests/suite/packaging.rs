@@ -51,7 +51,8 @@ fn every_sdk_has_this_version() {
         ),
         ("sdk/spring/pom.xml", &in_pom),
         ("sdk/spring/test/pom.xml", &in_pom),
-        ("sdk/spring/README.md", &format!("{starter}:{VERSION}`")),
+        ("docs/spring.md", &in_pom),
+        ("README.md", &format!("Thisisversion{VERSION}.")),
         ("examples/spring/pom.xml", &in_pom),
         ("tests/broker/spring/boot3.xml", &in_pom),
     ] {

@@ -66,9 +66,3 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
         "{log}"
     );
 }
-
-#[test]
-fn the_guide_shows_this_program() {
-    let (_, program) = include_str!("../src/main.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../../docs/rust.md").contains(program));
-}

@@ -42,24 +42,18 @@ test("the types of 0.6.0 still fit", async () => {
   assert.equal(await new Consumer(pool, "billing", wrap(book), policy).process({ id: "m" }), "processed");
 });
 
-for (const [name, program, ids] of [
-  ["the program of the README", "readme.js", ["evt-1"]],
-  ["the program of 0.6.0 with only its import changed", "worker-0.6.0.js", ["evt-1", "evt-2"]],
-] as const) {
-  test(name, async (t) => {
-    await pool.query("ALTER TABLE ledger ADD CONSTRAINT fails_once CHECK (entry > 1)");
-    t.after(() => pool.query("ALTER TABLE ledger DROP CONSTRAINT fails_once"));
-    const worker = node(program);
-    t.after(() => worker.kill("SIGKILL"));
-    const exit = once(worker, "exit");
-    await until("(SELECT is_called FROM ledger_entry_seq)"); // a query of the inbox could deadlock with install()
-    await until("EXISTS (SELECT FROM inbox.inbox_messages WHERE attempts = 1)");
-    await pool.query("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'");
-    await until("NOT EXISTS (SELECT FROM inbox.inbox_messages)");
-    worker.kill("SIGTERM");
-    assert.deepEqual([await exit, await ledger()], [[0, null], ids]);
-  });
-}
+test("the program of 0.6.0 with only its import changed", async (t) => {
+  await pool.query("ALTER TABLE ledger ADD CONSTRAINT fails_once CHECK (entry > 1)");
+  t.after(() => pool.query("ALTER TABLE ledger DROP CONSTRAINT fails_once"));
+  const worker = node("worker-0.6.0.js");
+  t.after(() => worker.kill("SIGKILL"));
+  const exit = once(worker, "exit");
+  await until("EXISTS (SELECT FROM inbox.inbox_messages WHERE attempts = 1)");
+  await pool.query("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'");
+  await until("NOT EXISTS (SELECT FROM inbox.inbox_messages)");
+  worker.kill("SIGTERM");
+  assert.deepEqual([await exit, await ledger()], [[0, null], ["evt-1", "evt-2"]]);
+});
 
 test("Ctrl-C after SIGTERM ends the process", async () => {
   const child = node("-e", "require('sequential-inbox').stopOnSignal(); setInterval(() => {}, 1000); console.log()");

@@ -155,12 +155,12 @@ pub(crate) fn warnings(database: &Database, sql: &str) -> Vec<String> {
 /// Dumps a database, and restores it as the manual says.
 pub(crate) fn restored(database: &Database, version: &str) -> Database {
     let copy = empty();
-    let restore = recipe(include_str!("../../../docs/installation.md"), "pg_restore");
+    let restore = recipe(include_str!("../../../docs/upgrading.md"), "pg_restore");
     let project = Project::new(database);
     project.run("pg_dump --format=custom --file=shop.dump");
     project.run(
         &restore
-            .replace("0.3.0", version)
+            .replace("0.6.0", version)
             .replace("shop_copy", copy.name()),
     );
     select_schema(&copy);

@@ -1,4 +1,4 @@
-//! The recipes in `examples/migrations` and `docs/testing.md`, with the real tools and without a superuser.
+//! The recipes in `examples/migrations` and `docs/node.md`, with the real tools and without a superuser.
 
 use std::{process::Command, sync::Once};
 
@@ -114,7 +114,7 @@ fn pglite_runs_the_inbox() {
     project.write("inbox.sql", INBOX_SQL);
     project.write(
         "test.mjs",
-        recipe(include_str!("../../../docs/testing.md"), "import"),
+        recipe(include_str!("../../../docs/node.md"), "import assert"),
     );
     project.run("node test.mjs");
 }

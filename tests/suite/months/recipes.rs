@@ -21,8 +21,8 @@ const KINDS: [(&str, &str); 5] = [
 ];
 
 fn recipe(heading: &str) -> String {
-    let page = manual("retention.md");
-    recipes(&page, heading).next().unwrap().to_owned()
+    let pages = manual("lower-level.md") + &manual("retention.md");
+    recipes(&pages, heading).next().unwrap().to_owned()
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn g12_a_renamed_consumer_knows_its_messages() {
             session.dead_letter(&message("billing", "skipped"));
             session.expect("SELECT inbox_skip(id) FROM inbox_dead_letters", "t");
             session.run("SELECT inbox_grant('pg_monitor', 'operator'); SET ROLE pg_monitor");
-            session.run(&recipe("## Renaming a consumer"));
+            session.run(&recipe("## Rename a consumer"));
             for id in ["taken", "put", "skipped"] {
                 session.decline(&message("invoicing", id));
                 session.expect(
@@ -77,7 +77,7 @@ fn g12_a_rename_that_would_lose_something_is_refused() {
                 "pack" => pack(&mut Claimer::new(&session.database)),
                 _ => session.run(then),
             }
-            session.expect_error(&recipe("## Renaming a consumer"), "P0001");
+            session.expect_error(&recipe("## Rename a consumer"), "P0001");
             session.expect("SELECT count(*) FROM inbox_lookup('invoicing', 'm')", "0");
         }
     });
@@ -85,7 +85,7 @@ fn g12_a_rename_that_would_lose_something_is_refused() {
 
 #[test]
 fn a_retired_consumer_leaves_nothing_behind() {
-    let retire = recipe("## Retiring a consumer");
+    let retire = recipe("## Retire a consumer");
     for (declaration, context) in KINDS {
         in_both_editions(|edition| {
             let session = &mut edition.session(&[declaration]);

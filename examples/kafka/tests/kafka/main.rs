@@ -33,7 +33,7 @@ fn share_servers() -> RwLockReadGuard<'static, ()> {
 fn the_manual_shows_the_spring_listener() {
     let source = include_str!("../../../spring/src/main/java/shop/Orders.java");
     let listener = &source[source.find("@Component").unwrap()..];
-    assert!(include_str!("../../../../docs/brokers.md").contains(listener));
+    assert!(include_str!("../../../../docs/spring.md").contains(listener));
 }
 
 #[test]
