@@ -23,6 +23,7 @@ step t_plain        { SELECT inbox_take('plain', 'm1', NULL, 'p'), inbox_done();
 step t_no_context   { SELECT inbox_take('line', 'm1', NULL, 'p'), inbox_done(); }
 step t_retry        { SELECT inbox_take('line', 'm0', 'k'), inbox_done(); }
 step t_take         { SELECT inbox_take('line', 'm1', 'k', 'p'), inbox_done(); }
+step t_batch        { SELECT inbox_take_batch('line', ARRAY['m1'], ARRAY['k'], ARRAY['p']::bytea[]), inbox_done(); }
 step t_stored       { SELECT idempotence_id, context_id, status, waits_for = ARRAY['the next poll'] AS has_no_place FROM inbox_messages ORDER BY 1; }
 
 session neighbour
@@ -51,6 +52,7 @@ permutation f_begin f_in_context t_no_context f_commit t_stored
 
 # The context has got a line during the wait, so the message joins it. If a handler has that line, it gets its place later.
 permutation f_begin f_take t_take n_fail f_rollback t_stored n_poll
+permutation f_begin f_take t_batch n_fail f_rollback t_stored
 permutation f_begin f_take t_take n_fail n_lock f_rollback t_stored n_rollback n_poll
 
 # A resend that must leave its old line cannot be stored without a place, and must not wait for the new line while it

@@ -71,4 +71,18 @@ ROLLBACK TO clean;
 -- While a sequence is only recorded, nothing waits.
 SELECT inbox_declare_sequence('recorded', ordering => 'position', recording_until => 'infinity'), puts('recorded', 'n1'),
     batch('take', 'recorded', 'n5 n6');
+ROLLBACK TO clean;
+
+-- An id that was processed without a context is a duplicate with one.
+SELECT takes('line', 'm1', NULL), batch('take', 'line', 'm1 m2');
+ROLLBACK TO clean;
+
+-- What other contexts store or have processed does not count.
+SELECT fails('line_skip', 'x1', 'x', delay => '1 hour'), dies('line_skip', 'm1'), batch('put', 'line_skip', 'm2');
+SELECT puts('line', 'x1 x2', 'x'), batch('put', 'line', 'm1 m2');
+SELECT takes('steps', 'a0 b0 c0', 'other'), batch('take', 'steps', 'a1');
+ROLLBACK TO clean;
+
+-- New messages go behind all forced ones.
+SELECT puts('line', 'm1 m2 m3 m4'), inbox_force_all(inbox_sequence('line', 'k')), batch('put', 'line', 'm5');
 ROLLBACK;

@@ -59,4 +59,13 @@ ROLLBACK TO clean;
 
 -- A stored message that occurs twice runs once.
 SELECT puts('plain', 'm1', NULL), batch('take', 'plain', 'm1/ m1/');
+ROLLBACK TO clean;
+
+-- A forced message without a position does not move its context on.
+SELECT dies('numbers', 'none'), inbox_force(row_of('numbers', 'none')), batch('take', 'numbers', 'none');
+ROLLBACK TO clean;
+
+-- The READY messages of another context are no part of a run.
+SELECT puts('steps', 'a1', 'l'), puts('steps', 'a2'), batch('take', 'steps', 'a1'), puts('line', 'x1', 'x'), dies('line', 'm1'),
+    puts('line', 'm2'), batch('take', 'line', 'm2');
 ROLLBACK;

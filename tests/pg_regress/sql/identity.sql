@@ -93,4 +93,9 @@ ROLLBACK TO clean;
 SELECT puts('plain', 'm1', NULL), takes('plain', 'm1'), (error_of($$SELECT inbox_take('typed', NULL, NULL, 'p', 'typed.a')$$)).state;
 -- Without a valid position, nothing shows that a known id from another context is another message.
 SELECT takes('numbers', 'n1'), takes('numbers', 'n1', 'other', place => 0);
+ROLLBACK TO clean;
+
+-- An id of another context is an error in a context that has not started, and wherever the first context is known.
+SELECT puts('numbers', 'x3', 'l'), takes('numbers', 'n7', 'm', place => 1), takes('numbers', 'n7', 'l', place => 1), takes('ends', 'n1'),
+    takes('ends', 'n2', 'l', place => 1), takes('ends', 'n1', 'l', place => 2);
 ROLLBACK;

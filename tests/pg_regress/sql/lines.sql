@@ -61,4 +61,13 @@ ROLLBACK TO clean;
 -- A change from skip to block lets a dead letter hold its line back again, and the change back releases it.
 SELECT dies('line_skip', 'm1'), inbox_declare_sequence('line_skip', ordering => 'arrival'), takes('line_skip', 'm2'),
     inbox_declare_sequence('line_skip', ordering => 'arrival', on_failure => 'skip'), works('line_skip');
+ROLLBACK TO clean;
+
+-- Sorting the dead letters of a line moves neither its retry nor another line's dead letter.
+SELECT dies('line', 'x1'), puts('line', 'x2'), dies('line_skip', 'd1 d2'), fails('line_skip', 'm1'), inbox_retry(row_of('line_skip', 'd2')),
+    inbox_retry(row_of('line_skip', 'd1')), works('line_skip'), inbox_retry(row_of('line', 'x1')), works('line');
+ROLLBACK TO clean;
+-- Nor does it give a place to one from before inbox_close(), which still joins the end.
+SELECT dies('line_skip', 'old'), puts('line_skip', 'm1'), closes('line_skip'), dies('line_skip', 'm1 d2'), puts('line_skip', 'm3'),
+    inbox_retry(row_of('line_skip', 'd2')), inbox_retry(row_of('line_skip', 'm1')), inbox_retry(row_of('line_skip', 'old')), works('line_skip');
 ROLLBACK;
