@@ -12,7 +12,8 @@ DECLARE
     problems text := (SELECT string_agg(c::text, ' ') FROM inbox_check() AS c);
 BEGIN
     IF problems IS NOT NULL THEN
-        RAISE WARNING 'the previous permutation has left contradictions: %', problems;
+        -- The isolation tester does not print a WARNING of the setup.
+        RAISE EXCEPTION 'the previous permutation has left contradictions: %', problems;
     END IF;
     TRUNCATE sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence, sequenced_message,
         inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned, inbox_claim_run, inbox_packed_0,
