@@ -57,4 +57,12 @@ SELECT takes('ends', 'n1 n3'), ages('15 days'), takes('ends', 'n4', 'open', plac
 -- If it gets one again, they do.
 SELECT inbox_declare_sequence('ends', messages => '[{"type": "ends.n"}, {"type": "ends.z", "final": true}]', ordering => 'position'),
     ages('0'), ages('15 days'), state_of('ends');
+ROLLBACK TO clean;
+
+-- An instance that has expired rejects a message that would have to wait.
+SELECT takes('steps', 'b1'), ages('15 days'), takes('steps', 'b2'), stores('steps');
+ROLLBACK TO clean;
+
+-- In a line that goes on, a dead letter that was passed expires by itself. In a sequence that ends, it stays with its instance.
+SELECT dies('line_skip', 'passed'), puts('line_skip', 'ready'), dies('ends_skip', 'n1'), inbox_pause('ends_skip'), ages('31 days');
 ROLLBACK;

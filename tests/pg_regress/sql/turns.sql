@@ -21,4 +21,20 @@ ROLLBACK TO clean;
 SELECT dies('line', 'm1'), puts('line', 'm2 m3'), inbox_force(row_of('line', 'm2')), inbox_take_batch('line', '{m2,m3}', '{k,k}');
 SELECT puts('line', 'x1 x2 x3 x4', 'x'), inbox_force(row_of('line', 'x3')), takes('line', 'x1', 'x'),
     inbox_take_batch('line', '{x3,x4}', '{x,x}'), works('line');
+ROLLBACK TO clean;
+
+-- A take requeues only the retries of its own context.
+SELECT fails('steps', 'a1'), fails('line', 'm1'), takes('line', 'm1'), stores('steps');
+ROLLBACK TO clean;
+
+-- A released message does not inherit the lease of another context.
+SELECT puts('line', 'x1 x2 x3', 'x'), polls('line'), puts('line', 'm1 m2'), takes('line', 'm1'), polls('line');
+ROLLBACK TO clean;
+
+-- A resend deletes only its own failure, not that of another consumer with the same id.
+SELECT inbox_fail('plain', 'm1'), inbox_fail('other', 'm1'), takes('plain', 'm1', NULL), stores('other');
+ROLLBACK TO clean;
+
+-- With startAnywhere, a first message that is only stored fixes the start, too.
+SELECT puts('anywhere', 'n5'), state_of('anywhere'), puts('anywhere', 'n4 n6'), works('anywhere');
 ROLLBACK;
