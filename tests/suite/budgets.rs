@@ -73,8 +73,10 @@ fn growth(session: &mut Session, counter: &str, work: impl FnOnce(&mut Session))
     session.value::<i64>(counter, &[]) - before
 }
 
-const NESTED_STATEMENTS: &str =
-    "SELECT coalesce(sum(calls), 0)::bigint FROM pg_stat_statements WHERE NOT toplevel";
+/// Since PostgreSQL 18, the DECLARE of the commit guard has a second entry with the same text, for its query.
+const NESTED_STATEMENTS: &str = "SELECT coalesce(sum(calls), 0)::bigint FROM (
+    SELECT max(calls) AS calls FROM pg_stat_statements WHERE NOT toplevel
+    GROUP BY dbid, userid, CASE WHEN NOT query ^@ 'DECLARE inbox_commit_guard ' THEN queryid END) AS statement";
 const TRANSACTION_IDS: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint";
 const MULTIXACTS: &str = "SELECT mxid_age('1')::bigint";
 
