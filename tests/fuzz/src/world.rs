@@ -176,6 +176,9 @@ pub struct World {
     pub watches_settings: bool,
     config: Config,
     observer: Client,
+    /// Looks at the locks while sessions run. It is in another database, because housekeeping postpones a rotation if
+    /// it finds an old snapshot in its own.
+    lock_observer: Client,
     sessions: Vec<Session>,
     lines: Vec<Line>,
     /// The newest transaction of each process that has called the inbox.
@@ -295,10 +298,12 @@ impl World {
     /// Opens the sessions. The database has the inbox and `setup.sql`.
     pub async fn open(config: Config, sessions: usize) -> Result<Self> {
         let observer = connect(&config).await?;
+        let lock_observer = connect(config.clone().dbname("postgres")).await?;
         let mut world = Self {
             watches_settings: false,
             config,
             observer,
+            lock_observer,
             sessions: Vec::new(),
             lines: Vec::new(),
             parties: HashMap::new(),
@@ -553,7 +558,7 @@ impl World {
             if self.find(|it| it.running.is_some()).is_none() {
                 return Ok(());
             }
-            let waiting = first_column(self.observer.simple_query(WAITING).await?);
+            let waiting = first_column(self.lock_observer.simple_query(WAITING).await?);
             let is_locked_out =
                 |session: &Session| waiting.split(", ").any(|pid| pid == session.pid);
             // A new declaration locks out everybody else.
