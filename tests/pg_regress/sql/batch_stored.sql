@@ -68,4 +68,8 @@ ROLLBACK TO clean;
 -- The READY messages of another context are no part of a run.
 SELECT puts('steps', 'a1', 'l'), puts('steps', 'a2'), batch('take', 'steps', 'a1'), puts('line', 'x1', 'x'), dies('line', 'm1'),
     puts('line', 'm2'), batch('take', 'line', 'm2');
+ROLLBACK TO clean;
+
+-- The retry of a position that was passed does not stand in for the missing next one.
+SELECT dies('numbers_skip', 'n1'), puts('numbers_skip', 'n3'), inbox_retry(row_of('numbers_skip', 'n1')), batch('take', 'numbers_skip', 'n1 n3');
 ROLLBACK;
