@@ -19,7 +19,7 @@ with_postgres := . scripts/lib/common.sh && load_setup &&
 .PHONY: help setup install uninstall all demo console check test test-all test-python test-node test-spring test-console
 .PHONY: test-services test-tools fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
-.PHONY: package check-package dist check-dist check-publish sbom deny
+.PHONY: release check-release package check-package dist check-dist check-publish sbom deny
 .PHONY: installcheck fmt clippy doc soak
 
 help: ## list the targets
@@ -103,13 +103,19 @@ valgrind: install ## run the SQL tests under valgrind
 
 # Releases. CONTRIBUTING.md explains these targets.
 
+release: setup ## make all files of a release, in target/package/VERSION
+	@scripts/release/release.sh
+
+check-release: install ## install each of them outside the checkout, and use it
+	@scripts/release/check-release.sh
+
 all: setup ## build the extension without installing it
 	@scripts/install-extension.sh release target/built
 
-package: setup ## make a Debian package
+package: setup ## make the Debian packages of the extension and the console
 	@scripts/release/package.sh
 
-check-package: package ## install it into a fresh Debian, use it and remove it
+check-package: package ## install the extension's into a fresh Debian, use it and remove it
 	@scripts/release/check-package.sh
 
 dist: ## make the source archive for PGXN

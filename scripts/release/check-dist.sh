@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the archive of dist.sh with PGXN's client, which builds, installs, tests and removes the extension. `make test` does
-# not run this, because the extension is then missing.
+# not run this, because the extension is then missing. An argument names the folder of the archive.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -9,7 +9,7 @@
 load_setup
 
 version=$(project_version)
-archive=$packages/$extension-$version.zip
+archive=${1:-$packages}/$extension-$version.zip
 [ -f "$archive" ] || fail "$archive is missing: commit version $version, then make dist"
 need_command pgxn pgxnclient
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Tests the Debian package that package.sh has made (G13). Checks it with lintian, and looks at its files and dependencies.
-# Then check-package-inside.sh installs, uses and removes it in a new Debian.
+# Tests the Debian packages that package.sh has made (G13). Checks both with lintian, and looks at the extension's files and
+# dependencies. Then check-package-inside.sh installs, uses and removes the extension in a new Debian. With the folder of a
+# release as argument, check-release-inside.sh then runs both packages and the Python wheel there.
 #
 # debootstrap makes this Debian once, which takes some minutes. target/chroot/ keeps it as an archive. All processes in it
 # end with this script. Needs root, or a sudo that asks no password.
@@ -12,8 +13,13 @@
 load_setup
 
 name=postgresql-$PG-sequential-inbox
-package=$packages/${name}_$(debian_version)_$(dpkg --print-architecture).deb
-[ -f "$package" ] || fail "$package is missing: make package"
+release=${1:-}
+suffix=_$(debian_version)_$(dpkg --print-architecture).deb
+package=${release:-$packages}/$name$suffix
+console=${release:-$packages}/sequential-inbox-console$suffix
+for file in "$package" "$console"; do
+    [ -f "$file" ] || fail "$file is missing: make package"
+done
 
 grep -qx ID=debian /etc/os-release || fail "a Debian package is tested on Debian"
 PATH=$PATH:/usr/sbin
@@ -33,7 +39,7 @@ if [ -z "${DEBEMAIL:-}" ]; then
     hidden=(--suppress-tags bogus-mail-host)
 fi
 lintian --allow-root --fail-on error,warning --tag-display-limit 0 \
-    ${hidden[@]+"${hidden[@]}"} "$package"
+    ${hidden[@]+"${hidden[@]}"} "$package" "$console"
 
 heading "contents"
 contents=$(dpkg-deb --fsys-tarfile "$package" | tar --list)
@@ -97,3 +103,12 @@ mkdir "$work"
 "${as_root[@]}" tar --extract --numeric-owner --directory="$work" --file="$archive"
 "${as_root[@]}" cp "$package" "$root/scripts/release/check-package-inside.sh" "$work/tmp/"
 inside none /tmp/check-package-inside.sh "/tmp/$(basename "$package")" "$PG" "$(project_version)"
+[ -n "$release" ] || exit 0
+
+heading "both packages and the wheel"
+need_command pip python3-pip
+inside host apt-get install -q -y --no-install-recommends python3-venv curl iproute2 systemd >/dev/null
+cp "$console" scripts/release/check-release-inside.sh examples/{setup.sql,python/worker.py} "$work/tmp/"
+pip download --quiet --disable-pip-version-check --only-binary=:all: --dest "$work/tmp/wheels" \
+    --python-version "$(inside none python3 -c 'import platform; print(platform.python_version())')" "$release"/*.whl
+inside none /tmp/check-release-inside.sh "$PG"

@@ -11,7 +11,7 @@ version=$(git show HEAD:META.json | sed -n 's/^  "version": "\(.*\)",$/\1/p')
 if [ -n "$(git status --porcelain)" ]; then
     say "note: the archive does not contain your uncommitted changes"
 fi
-have pgxn_meta || cargo install --locked --quiet --root "$target/tools" pgxn_meta@0.7.0
+have pgxn_meta || cargo install --locked --quiet --debug --root "$target/tools" pgxn_meta@0.7.0
 pgxn_meta <(git show HEAD:META.json)
 
 name=$extension-$version

@@ -4,7 +4,6 @@
 #     scripts/release/package.sh               both
 #     scripts/release/package.sh extension     the extension for Postgres PG
 #     scripts/release/package.sh console       the console
-#     scripts/release/package.sh console dev   with a debug build, to try a change of the packaging
 #
 # packaging/debian/ describes the extension's package, and packaging/console/ what differs for the console's. They are the
 # same for all versions. This script adds the version.
@@ -16,7 +15,6 @@
 # shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
-profile=${2:-release}
 version=$(debian_version)
 maintainer="${DEBFULLNAME:-The sequential_inbox authors} <${DEBEMAIL:-authors@sequential-inbox.invalid}>"
 
@@ -74,7 +72,7 @@ package_extension() {
     [ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] ||
         fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $pg_bindir"
     begin "postgresql-$PG-sequential-inbox"
-    scripts/install-extension.sh "$profile" "$build"
+    scripts/install-extension.sh release "$build"
     finish "$extension"
 }
 
@@ -82,9 +80,9 @@ package_console() {
     need_command help2man help2man
     begin sequential-inbox-console
     cp packaging/console/* "$build/debian/"
-    heading "building the console ($profile)"
-    cargo build --profile "$profile" "${other_crates[@]}" --bin "$name"
-    install -D "$target/${profile/#dev/debug}/$name" "$build/usr/bin/$name"
+    heading "building the console"
+    cargo build --release --package "$name"
+    install -D "$target/release/$name" "$build/usr/bin/$name"
     mkdir -p "$build/usr/share/man/man1"
     SOURCE_DATE_EPOCH=$epoch help2man --no-info --name="show and repair what is stuck in an inbox" \
         --output="$build/usr/share/man/man1/$name.1" "$build/usr/bin/$name"

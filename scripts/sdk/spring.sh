@@ -4,7 +4,7 @@
 #     scripts/sdk/spring.sh build            the starter, its example, and the tests' programs; prints their folder
 #     scripts/sdk/spring.sh lint             Error Prone; the build has the compiler's checks
 #     scripts/sdk/spring.sh package FOLDER   puts the jar there
-#     scripts/sdk/spring.sh test             installs the jar outside the checkout, and tests it in both editions
+#     scripts/sdk/spring.sh test [JAR]       installs the jar outside the checkout, and tests it in both editions
 
 caller=$PWD
 # shellcheck source=scripts/lib/common.sh
@@ -61,7 +61,7 @@ install_like_a_user() {
         [ ! -e "$library" ] || [ "${library##*/}" = sequential-inbox ] || ln -s "$library" repository
     done
     export MAVEN_OPTS="-Dmaven.repo.local=$PWD/repository ${MAVEN_OPTS:-}"
-    maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$built/boot4/jars/$jar" >&2
+    maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$tested" >&2
     cp "$root"/sdk/spring/test/* .
     for boot in "${boots[@]}"; do
         maven "$copy_jars" -Dboot="$boot" -DoutputDirectory="$boot" >&2
@@ -148,6 +148,7 @@ test)
     # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
     build
+    tested=${2:-$built/boot4/jars/$jar}
     run_tests
     ;;
 *) fail "expected build, lint, package or test, not '${1:-}'" ;;
