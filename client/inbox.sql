@@ -5,7 +5,7 @@
 -- docs/installation.md explains the rest.
 DO $install$
 DECLARE
-    home         text := quote_ident(
+    target       text := quote_ident(
         coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
     keeps_newer  boolean := coalesce(nullif(current_setting('inbox_install.keep_newer', true), ''), 'off');
     this_version integer[] := string_to_array('0.7.0', '.');
@@ -17,29 +17,29 @@ DECLARE
 BEGIN
     -- The instances of a service may all install at their start.
     PERFORM pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtext('sequential_inbox'));
-    IF home IS NULL OR translate(home, '''$%' || chr(92), '') <> home THEN
+    IF target IS NULL OR translate(target, '''$%' || chr(92), '') <> target THEN
         RAISE invalid_schema_name USING
             MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign, percent sign or backslash',
             HINT = 'Choose one with SET inbox_install.schema = ''inbox''.';
     ELSIF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox') THEN
         SELECT substring(e.extversion FROM '^[0-9.]+') INTO installed
-        FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(home);
+        FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(target);
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
         END IF;
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
             HINT = 'Use the extension. It contains everything that this file installs.';
-    ELSIF to_regnamespace(home) IS NULL THEN
-        EXECUTE 'CREATE SCHEMA ' || home;
-    ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
-        EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
+    ELSIF to_regnamespace(target) IS NULL THEN
+        EXECUTE 'CREATE SCHEMA ' || target;
+    ELSIF to_regprocedure(target || '.inbox_version()') IS NOT NULL THEN
+        EXECUTE format('SELECT %s.inbox_version()', target) INTO installed;
         -- Installing the same version again would lock the tables, and could deadlock with running consumers.
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
         ELSIF string_to_array(installed, '.')::integer[] > this_version THEN
             RAISE object_not_in_prerequisite_state USING
-                MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
+                MESSAGE = format('the schema %s has the newer version %s of the inbox', target, installed),
                 DETAIL = 'This file has version 0.7.0.',
                 HINT = 'Run the file of that version.';
         END IF;
@@ -48,8 +48,8 @@ BEGIN
     PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
     SELECT string_agg(c.relnamespace::regnamespace::text, ', ' ORDER BY c.oid) INTO others
     FROM pg_class c WHERE c.relname = 'inbox_claim_ring';
-    IF others IS NOT NULL AND to_regclass(home || '.inbox_claim_ring') IS NULL THEN
-        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', home, others USING
+    IF others IS NOT NULL AND to_regclass(target || '.inbox_claim_ring') IS NULL THEN
+        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', target, others USING
             DETAIL = 'Inboxes do not share their claims.',
             HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema before you run this file.';
     END IF;
@@ -283,10 +283,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_ring_name(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claiming_instance(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_claimed(sequence_type, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_is_claimed_as(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reserve_names(text[], text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_bind_to_type(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_claim(sequence_type, text, text, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_stream_claim(text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_delete_claim(sequence_type, text, text, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_forget_claim(sequence_type, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_in_ring(text, text[])']),
@@ -348,9 +349,15 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY[
+        '_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
         '_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_admit(sequence_type, sequence_instance, text, text, text, bigint, boolean, boolean)']),
+        '_inbox_claim_then_decide(sequence_type, sequence_instance, text, sequenced_message, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_decide_then_claim(sequence_type, sequence_instance, text, sequenced_message, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit(sequence_type, sequence_instance, text, sequenced_message, boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_of_line(bigint)']),
@@ -358,8 +365,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_is_later_retry(bigint, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_sort_dead_letters(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_rejoin_line(sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_line(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
@@ -394,7 +401,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_check_type(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_recording(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_positions(sequence_type)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_uses_lines(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_line(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_follows_stored(sequence_type, sequence_instance, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_ended_reason(text)']),
@@ -423,6 +430,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_lock_given_instance(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_instance_expiry(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_position(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_create_instance(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
@@ -433,8 +441,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_message_has_passed(bigint)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_accept(sequence_type, sequenced_message, bytea, sequence_instance, bigint, text, text, text, boole'
-        'an, boolean)']),
+        '_inbox_store_decided(sequence_type, sequence_instance, sequenced_message, bytea, boolean, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_accept(sequence_type, sequence_instance, sequenced_message, bytea, text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
@@ -447,7 +456,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_processed_here(text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message)']),
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, boolean, sequenced_messa'
+        'ge)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_dead(text, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
@@ -479,7 +489,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_without_content(sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_size(bytea, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_message(text, text, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_storing_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_error_entry(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_probe_record(text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_resolve_failure(text, text, bigint)']),
@@ -499,44 +510,58 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_rest_of_batch(boolean[], text[], text[], text[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_check_not_stored_since(text[], text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_probe_names(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_admit_plain(text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_failed_meanwhile()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_put_incoming(sequence_type, bigint, sequenced_message, bytea, text[])']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], boolean, text)']),
+        '_inbox_admit_to_context(text, sequence_type, sequence_instance, text, sequenced_message, bytea, text[], b'
+        'oolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_delivery(text, sequence_type, text, sequenced_message, bytea, text[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_screened(text, sequence_type, text, sequenced_message, bytea, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_was_payload_passed(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_no_payload()']),
     ('internal', 'any', 'both', ARRAY['_inbox_payload(bytea, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_consumer_declaration(text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_key_type(boolean, text, text, text)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_delivery(sequence_type, text, text, text, boolean, text, bigint, bytea, jsonb)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_message_type(boolean, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delivery(sequence_type, text, text, text, text, bigint, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_substitute_id(text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_substitute_id(text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_note_resend(bigint, bytea)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_survey(text, text, text)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_validate(sequence_type, text, text, sequenced_message, bytea, boolean, boolean, boolean, bigint, b'
-        'oolean)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text, boolean, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_current_claim_names(boolean, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_retry_policy(integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_backoff(integer, integer, interval)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, text, integer, inte'
-        'rval)']),
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, boolean, text, integer, i'
+        'nterval)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)']),
+        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_fail_delivery(text, text, text, bytea, text, bigint, bytea, jsonb, text, text, text, integer, inte'
-        'rval)']),
+        '_inbox_fail_stored(bigint, text, sequenced_message, bytea, text, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_delivery(sequence_type, text, text, sequenced_message, bytea, text, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_general_path(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_plain(text, sequence_type, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_arrival(sequence_type, text, sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_position(sequence_type, bigint, text, sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_in_order(text, sequence_type, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_path(text, sequence_type, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_paused(text)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_due_messages(text, text[], text[], text[], text[], bigint, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_due(bigint[], bigint[], boolean, integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY[
@@ -544,8 +569,17 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_resend(bigint, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_bind_id(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_sort_out_duplicate(text, sequence_type, text, sequenced_message, boolean, text[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_check_identity(sequence_type, text, sequenced_message, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_fit(sequence_type, sequenced_message, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_screen(text, sequence_type, text, text, sequenced_message, bytea, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_take_message(text, text, text, bytea, text, bigint, bytea, jsonb, text)']),
@@ -711,7 +745,7 @@ END $$;
 -- superuser who moves an inbox to the extension cannot trust it.
 DO $$
 DECLARE
-    home      regclass := to_regclass('@extschema@.sequenced_message');
+    messages  regclass := to_regclass('@extschema@.sequenced_message');
     -- NULL if the inbox was an extension until now, which has all objects.
     installed integer[] := string_to_array(substring(
         pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
@@ -723,12 +757,12 @@ BEGIN
         AS s (catalog oid, id oid, column_name name) ON (s.catalog, s.id) = (o.catalog, o.id) AND s.column_name IS NULL
     CROSS JOIN obj_description(o.id, o.catalog::regclass::name) AS comment
     WHERE o.edition <> 'extension' AND CASE
-        WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = home AND a.attname = 'idempotence_id')
+        WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = messages AND a.attname = 'idempotence_id')
             THEN true     -- there is no inbox yet
         WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
         -- Internal objects have this comment, unless the inbox was restored without any.
         WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
-            THEN comment IS DISTINCT FROM 'internal' AND obj_description(home, 'pg_class') IS NOT NULL
+            THEN comment IS DISTINCT FROM 'internal' AND obj_description(messages, 'pg_class') IS NOT NULL
         -- The version that has added each public object.
         ELSE installed < CASE
             WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'
@@ -794,6 +828,7 @@ END;
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * A value has one name in all internal functions; sql/README.md lists them. A header explains the others.
 --   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
 --     A public function therefore declares them again with the default collation, or names that in each call.
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
@@ -1850,7 +1885,9 @@ BEGIN
 END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
--- transaction inserts or deletes the same claim. "failures" becomes its attempts. Takes the gate.
+-- transaction inserts or deletes the same claim. Takes the gate.
+--
+--     failures   the value for its column attempts
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text, failures integer DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -1977,7 +2014,9 @@ END $$;
 
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
--- them since. "failures" has the attempts of each. Expects the gate.
+-- them since. Expects the gate.
+--
+--     failures   for each claim, the value for its column attempts
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[], failures integer[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -2060,7 +2099,10 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of a plain consumer. Returns its attempts as "failures". Takes the gate, and locks the claim.
+-- Deletes the claim of a plain consumer. Takes the gate, and locks the claim.
+--
+--     even_processed   whether it also deletes a claim that has a time of processing
+--     failures         the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
     type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$
@@ -2829,8 +2871,7 @@ END $$;
 -- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
 -- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
 --
--- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
--- name.
+-- For a plain consumer, the declaration and the instance are NULL, and its name stands in for the message type.
 
 -- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
@@ -2898,9 +2939,9 @@ BEGIN
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
--- Whether a message is claimed under one of these claim names. Takes the gate, and the claims under the names of
--- streams.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
+-- Makes sure that a message has no claim under any of these names, and returns false if it has one. Until this
+-- transaction ends, other deliveries under the name of a stream wait for it. Takes the gate, and those claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reserve_names(claim_names text[], key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -2909,19 +2950,19 @@ BEGIN
         IF @extschema@._inbox_is_stream_name(name)
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
-            RETURN true;
+            RETURN false;
         ELSIF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
-            RETURN true;
+            RETURN false;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
-            RETURN true;
+            RETURN false;
         END IF;
         -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
         -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
         -- needs to take both names.
         PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
     END LOOP;
-    RETURN false;
+    RETURN true;
 END $$;
 
 -- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
@@ -2969,9 +3010,12 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
--- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
--- back). Expects the declarations to be locked, and takes the gate.
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. Expects the
+-- declarations to be locked, and takes the gate.
+--
+--     purpose   'processed'   the message runs now
+--               'stored'      the caller writes a record
+--               'claimed'     inbox_claim() has made it, so inbox_fail() must be able to give it back
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -2981,9 +3025,39 @@ SELECT CASE
         ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
--- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
--- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
--- message "is_unfinished". Expects the instance to be locked, and locks the claim.
+-- Does the same with fewer statements, for a message of a stream that runs now, at READ COMMITTED. Takes the gate.
+--
+--     may_be_plain   whether a claim of the plain consumer with the name of the type also makes it a duplicate. Such a
+--                    delivery takes both names, so it has either committed by now, or will wait for this claim
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_stream_claim(type text, key text, may_be_plain boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_stream_name(type);
+    others    record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        RETURN false;
+    END IF;
+    SELECT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key) AS in_table,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.place < 3 AND c.consumer = type AND c.message_id = key) AS in_ring,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) AS may_be_packed
+    INTO others;
+    IF others.in_table OR others.in_ring OR others.may_be_packed AND @extschema@._inbox_is_packed(type, key) THEN
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Gives a claim back, unless its message is processed or belongs to another instance. Expects the instance to be
+-- locked, and locks the claim.
+--
+--     is_unfinished   whether the caller knows that neither is so. The ring cannot tell for a stream, so otherwise such
+--                     a claim stays
+--     failures        the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -3031,10 +3105,10 @@ BEGIN
     END IF;
     PERFORM @extschema@._inbox_enter_ring();
     claimed := ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
           AND (SELECT true FROM @extschema@._inbox_plain_claim c
-              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.key LIMIT 1));
     IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
@@ -3059,10 +3133,10 @@ DECLARE
     annotated     jsonb;
 BEGIN
     FOREACH key IN ARRAY ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE (
             SELECT true FROM @extschema@._inbox_plain_claim c
-            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.key) IS NULL)
     LOOP
         annotated := @extschema@._inbox_ring_attributes(ring_name, key);
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
@@ -3097,8 +3171,11 @@ BEGIN
     END IF;
 END $$;
 
--- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
--- never packed. Expects the instance or the record to be locked, and locks the claim.
+-- Marks the claim of a stored message as processed. Expects the instance or the record to be locked, and locks the
+-- claim.
+--
+--     stored_since   when the record was created
+--     with_time      whether a claim in the ring gets the time of processing. Such a claim is never packed
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
     declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
@@ -3136,8 +3213,8 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would have more
--- than "max_bytes". Takes the gate, and locks the claim.
+-- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would exceed
+-- the given size. Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(
     type text, key text, is_plain boolean, new_attributes jsonb, max_bytes integer)
 RETURNS boolean
@@ -3203,7 +3280,9 @@ BEGIN
     RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
 END $$;
 
--- Whether the ring has claims of this name. A packed claim does not tell its name, so "or_packed" counts each of them.
+-- Whether the ring has claims of this name.
+--
+--     or_packed   whether any packed claim counts, too. Such a claim does not tell its name
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3263,7 +3342,8 @@ BEGIN
         DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;
 END $$;
--- The claim store for many claims at once. store.sql says where a claim lives.
+-- The claim store for many claims at once. store.sql says where a claim lives. As in ordering/batch.sql, the parameter
+-- ns selects messages from the parallel arrays of a batch.
 
 -- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
 -- ones. Takes the gate.
@@ -3271,7 +3351,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys t
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN @extschema@._inbox_insert_plain_claims(
-        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+        consumer, ARRAY(SELECT DISTINCT key COLLATE "C" FROM unnest(keys) AS key ORDER BY 1));
 END $$;
 
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
@@ -3280,17 +3360,17 @@ RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
             SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
             ORDER BY c.idempotence_id LIMIT 1) AND (
             SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
-            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.id AND k.id ORDER BY c.idempotence_id LIMIT 1));
+            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.key AND k.key
+            ORDER BY c.idempotence_id LIMIT 1));
 END $$;
 
--- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR
--- over a query: its cursor would get flat copies of the arrays, in which each subscript walks through all elements
--- before it.
+-- Returns the types of the selected messages, sorted. Callers loop over this array, and not with FOR over a query: its
+-- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -3300,30 +3380,29 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It
--- keeps the gate of the ring, so a claim that it does not find can only appear under the unique key that
--- _inbox_insert_claims() uses.
+-- Returns for the selected messages whether they have a committed claim, and NULL for the others. It keeps the gate of
+-- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
     declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed boolean[] := array_fill(
+    claimed   boolean[] := array_fill(
         CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
-    type    text;
-    ids     text[];
-    known   text[];
-    lookup  jsonb;
-    i       integer;
+    type      text;
+    some_keys text[];
+    known     text[];
+    lookup    jsonb;
+    i         integer;
 BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
     FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        known := @extschema@._inbox_find_in_table(declared, type, ids);
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
+        known := @extschema@._inbox_find_in_table(declared, type, some_keys);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
-            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids);
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), some_keys);
         END IF;
         CONTINUE WHEN known = '{}';
         lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
@@ -3334,30 +3413,30 @@ BEGIN
     RETURN claimed;
 END $$;
 
--- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
+-- Whether one of the selected messages may be claimed or stored under one of these claim names.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[])
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    name text;
-    ids  text[];
+    name      text;
+    some_keys text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
-        PERFORM FROM unnest(ids) AS k (id)
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
+        PERFORM FROM unnest(some_keys) AS k (key)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c
-                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.key),
             (SELECT true FROM @extschema@.sequenced_message m
-                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
+                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.key LIMIT 1));
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, some_keys) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
     RETURN false;
 END $$;
 
--- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
+-- Does _inbox_insert_claim() for the selected messages, which _inbox_are_claimed() has not found, sorted by key. Those
 -- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since. Expects
 -- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
@@ -3365,19 +3444,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    in_ring  boolean := declared.name IS NULL
+    now       timestamptz := clock_timestamp();
+    in_ring   boolean := declared.name IS NULL
         OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type     text;
-    ids      text[];
-    failures integer[];
+    type      text;
+    some_keys text[];
+    failures  integer[];
 BEGIN
     FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
-        SELECT array_agg(c.key), array_agg(c.attempts) INTO ids, failures
+        SELECT array_agg(c.key), array_agg(c.attempts) INTO some_keys, failures
         FROM (
             SELECT keys[p.n] COLLATE "C", CASE WHEN declared.name IS NOT NULL AND p.state <> 'PROCESSED' THEN 0 END
             FROM unnest(ns, states) AS p (n, state) WHERE types[p.n] = type ORDER BY 1) AS c (key, attempts);
-        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids, failures);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), some_keys, failures);
     END LOOP;
     IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (
@@ -3574,7 +3653,7 @@ COMMENT ON VIEW @extschema@.inbox_consumers IS
     'Plain consumers that have stored messages or claims that are not packed, or are paused';
 COMMENT ON COLUMN @extschema@.inbox_consumers.paused_at IS 'when inbox_pause() paused it; NULL: it is not paused';
 COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
--- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
+-- Reading declarations. A public function reads its declaration once, and passes it on.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -3614,7 +3693,7 @@ END $$;
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
-SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
+SELECT (declared).name IS NOT NULL AND @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
     AND jsonb_array_length((declared).messages) <= 1
     AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 
@@ -3709,53 +3788,70 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
+-- Creates the instance of a context, which is then locked. Returns NULL if another transaction was faster.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instance(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry   timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first    bigint := @extschema@._inbox_first_position(declared);
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
+    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
+    VALUES (declared.name, context, expiry, first)
+    ON CONFLICT DO NOTHING
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
 -- Locks the instance of a context, and creates it if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
-    expiry   timestamptz;
-    first    bigint;
 BEGIN
-    LOOP
+    WHILE instance.id IS NULL LOOP
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context
         RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
-        expiry := @extschema@._inbox_instance_expiry(declared);
-        first := @extschema@._inbox_first_position(declared);
-        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX
-        -- CONCURRENTLY, because the new index has the key, too.
-        INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-        VALUES (declared.name, context, expiry, first)
-        ON CONFLICT DO NOTHING
-        RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
+        IF NOT FOUND THEN
+            instance := @extschema@._inbox_create_instance(declared, context);
+        END IF;
     END LOOP;
     RETURN instance;
 END $$;
 
--- Locks the instance of a context, unless a running handler has: then it "is_busy", and only kept from being deleted.
+-- Locks the instance of a context without waiting for a running handler, and creates it if there is none.
+--
+--     is_busy   whether another transaction has the lock. The instance is then only kept from being deleted
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_context(
     declared @extschema@.sequence_type, context text, OUT instance @extschema@.sequence_instance, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context
-    FOR NO KEY UPDATE SKIP LOCKED;
+    is_busy := false;
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE i.id = (
+        SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+        FOR NO KEY UPDATE SKIP LOCKED)
+    RETURNING i.* INTO instance;
     IF NOT FOUND THEN
         SELECT i.* INTO instance FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context
         FOR KEY SHARE;
+        is_busy := FOUND;
     END IF;
-    is_busy := instance.id IS NOT NULL;
-    IF NOT is_busy THEN
+    IF instance.id IS NULL THEN
+        instance := @extschema@._inbox_create_instance(declared, context);
+    END IF;
+    IF instance.id IS NULL THEN
         instance := @extschema@._inbox_lock_context(declared, context);
     END IF;
 END $$;
 
--- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
--- new rows stay locked.
+-- Creates the instances that the selected messages of a batch lack, sorted by context. Expects the declarations to be
+-- locked. The new rows stay locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
     declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
 RETURNS void
@@ -3835,13 +3931,13 @@ BEGIN
     WHERE i.id = ANY (instances);
 END $$;
 
--- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
+-- Groups the messages with these subscripts by their instances, in the order of the batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[])
 RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
     SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL
     GROUP BY 1 $$;
--- What is stored for an instance, its "line", and what is due. The "head" of a line is its first READY message.
+-- What is stored for an instance, its line, and what is due. The head of a line is its first READY message.
 
 -- A dead letter is a failed message that nothing will retry. With RETURN, the collation would not match the indexes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_dead(state text, next_attempt_at timestamptz) RETURNS boolean
@@ -3954,8 +4050,10 @@ BEGIN
         SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
 END $$;
 
--- Marks messages as READY. It is cheaper if the caller knows that they "are_heads" then. A retry that was "due_since"
--- earlier keeps that time. Expects the instances to be locked.
+-- Marks messages as READY. Expects the instances to be locked.
+--
+--     are_heads   whether the caller knows that each is then the head of its line, which is cheaper
+--     due_since   the earlier due time that a retry keeps
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
     instances bigint[], messages bigint[], are_heads boolean, due_since timestamptz DEFAULT NULL)
 RETURNS void
@@ -3988,17 +4086,16 @@ END $$;
 
 -- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
 -- to be locked, and locks the records.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, message bigint) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
-    WHERE m.id = ANY (message || ARRAY(
+    WHERE m.id = ANY (stored || ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
         WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
 END $$;
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
--- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call. If its is_tombstone is
--- NULL, the caller does not know the content.
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
     type text, key text, place bigint, message_key bytea, headers jsonb)
@@ -4012,6 +4109,7 @@ BEGIN
     message.position := place;
     message.message_key := message_key;
     message.headers := headers;
+    message.is_tombstone := false;
     RETURN message;
 END $$;
 
@@ -4036,14 +4134,30 @@ BEGIN
     RETURN message;
 END $$;
 
--- Stores a message in its state, and ends its lease. If it has a record, that keeps the fields that the message lacks,
--- and gets its "errors" in addition. Expects the claim, and unless the message is INCOMING, the instance to be locked.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
+-- Returns the instance that stores a message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_storing_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_is_stored(type, key) THEN     -- the library answers this without a statement
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL);
+END $$;
+
+-- Stores a message in its state, ends its lease, and returns the id of its record. An existing record keeps the
+-- counters that the message lacks, and gets its errors in addition. Expects the claim, and unless the message is
+-- INCOMING, the instance to be locked.
+--
+--     keeps_content   whether an existing record also keeps its payload, message key and headers where the new ones
+--                     are NULL. Otherwise, the delivery replaces all of them
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
+    message @extschema@.sequenced_message, new_payload bytea, keeps_content boolean)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    keeps   boolean := message.is_tombstone IS NULL;
     is_last boolean := message.state = 'READY' AND message.sequence_instance_id IS NOT NULL
         AND @extschema@._inbox_stores(message.sequence_instance_id, 'READY');
     stored  bigint;
@@ -4061,7 +4175,7 @@ BEGIN
         message.rejected_because IS NOT NULL, message.rejected_because, coalesce(message.attempts, 0),
         coalesce(message.conflicts, 0), left(message.last_error, 1000000), coalesce(message.errors, '[]'),
         CASE WHEN message.state IN ('READY', 'INCOMING') AND NOT is_last THEN now ELSE message.next_attempt_at END,
-        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE,
+        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone,
         message.invalid, message.leased_alone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
@@ -4079,12 +4193,12 @@ BEGIN
         errors = (EXCLUDED.errors || m.errors) - 10,
         next_attempt_at = EXCLUDED.next_attempt_at,
         state_changed_at = now,
-        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps THEN m.payload END),
-        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps THEN m.message_key END),
-        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps THEN m.headers END),
-        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps THEN m.invalid END),
+        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps_content THEN m.payload END),
+        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps_content THEN m.message_key END),
+        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps_content THEN m.headers END),
+        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps_content THEN m.invalid END),
         label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = coalesce(message.is_tombstone, m.is_tombstone AND EXCLUDED.payload IS NULL),
+        is_tombstone = EXCLUDED.is_tombstone OR keeps_content AND m.is_tombstone AND EXCLUDED.payload IS NULL,
         leased_until = NULL,
         leased_alone = EXCLUDED.leased_alone
     RETURNING m.id INTO stored;
@@ -4152,6 +4266,10 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- 1. A reads a FAILED record, and waits for its claim.
+    -- 2. B has that claim. It changes the state of the record, or fails in another context, and commits.
+    -- 3. A gets the claim. It must not act on its old copy, and must give the claim back, or the message would count as
+    --    processed.
     PERFORM FROM @extschema@.sequenced_message m
     WHERE m.id = message.id AND (m.state = message.state) IS TRUE
       AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
@@ -4187,8 +4305,10 @@ BEGIN
 END $$;
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number
--- makes little difference, which it would with an array.
+-- Evaluates a release condition.
+--
+--     passed   an object whose keys are the message types that do not block any more. Their number makes little
+--              difference, which it would with an array
 CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -4382,10 +4502,11 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
         SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
-        FROM (
+        FROM (     -- the messages of each instance, and where each type first occurs among them
             SELECT array_agg(s ORDER BY s) AS ns, instances[s] AS instance,
                 jsonb_object_agg(types[s], s ORDER BY s DESC) AS first_of_type     -- of equal keys, the last counts
             FROM unnest(ns) AS s WHERE instances[s] IS NOT NULL GROUP BY 2) AS c
+        -- The state of each message, from how many of its predecessors have passed. NULL leaves the context out.
         CROSS JOIN LATERAL (
             SELECT l.state, ARRAY(
                 SELECT (
@@ -4417,8 +4538,8 @@ BEGIN
         WHERE array_position(plan.states, NULL) IS NULL;
 END $$;
 
--- Finds the contexts whose messages "ns" are their first READY ones, and release none that would run before the last
--- of them. Returns those messages and their records.
+-- Finds the contexts whose selected messages are their first READY ones, and release none that would run before the
+-- last of them. Narrows the selection to those messages, and returns the ids of their records in the same order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_runs(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[])
@@ -4426,6 +4547,7 @@ LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(u.n), array_agg(u.id) INTO ns, records
     FROM @extschema@._inbox_by_instance(instances, ns) AS c
+    -- As many READY records as the batch has messages, and how many of them are those messages, in their order.
     CROSS JOIN LATERAL (
         SELECT array_agg(m.id ORDER BY m.rank) AS ids, max(m.arrival) AS last, array_agg(DISTINCT m.type) AS types,
             count(*) FILTER (WHERE m.key = keys[c.ns[m.rank]] AND m.type = types[c.ns[m.rank]]) AS matches
@@ -4435,6 +4557,8 @@ BEGIN
             FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = c.instance AND o.state = 'READY'
             LIMIT cardinality(c.ns)) AS m) AS line
     CROSS JOIN unnest(c.ns, line.ids) AS u (n, id)
+    -- Nothing can come between them: no retry, and no WAITING message that has arrived earlier. Such a one does no harm
+    -- if all their types have passed already, because then they release nothing.
     WHERE line.matches = cardinality(c.ns) AND (
         SELECT NOT l.has_retry AND (
             (SELECT coalesce(w.arrival_id, w.id) < line.last FROM @extschema@.sequenced_message w
@@ -4563,8 +4687,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a
--- position until it is resent, unless an operator has forced it.
+-- Does _inbox_place_failure() for position ordering. Nobody knows the turn of a message without a position until it is
+-- resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -4585,8 +4709,11 @@ BEGIN
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real
--- duplicate would have its position there. Otherwise, two messages have one id, and the context would wait for ever.
+-- Looks at a duplicate that was not first received in this context, as far as is known. A real duplicate would have its
+-- position there. Otherwise, two messages have one id, and the context would wait for ever. Raises an error if that is
+-- certain, and returns a reason if it is possible.
+--
+--     first_context   the context in which it was first received, or NULL if that is unknown
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     context text, first_context text)
@@ -4758,11 +4885,14 @@ BEGIN
 END $$;
 -- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
 --
--- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
--- open instance, so a message that need not wait writes nothing but its claim.
+-- The stored messages of a context form a line, and the column position has the place in it. Only a context with a
+-- line has an open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
--- others. With on_failure => 'skip', dead letters do not.
+-- Finds the first message that holds back others. With on_failure => 'skip', dead letters do not.
+--
+--     id           the id of its record
+--     place        its place, or NULL if there is no such message
+--     releasable   the same id in an array if the message is WAITING, and otherwise NULL
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
     declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
@@ -4794,7 +4924,10 @@ BEGIN
         WHERE l.id = instance);
 END $$;
 
--- Returns the messages that are in line directly ahead of a place and directly behind it. Dead letters do not count.
+-- Finds the messages next to a place in a line. Dead letters do not count.
+--
+--     ahead    the record directly before it, or NULL
+--     behind   the record directly after it, or NULL
 CREATE OR REPLACE FUNCTION @extschema@._inbox_neighbours(line bigint, place bigint, OUT ahead bigint, OUT behind bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -4873,32 +5006,35 @@ BEGIN
     RETURN (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.id = dead.id);
 END $$;
 
--- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
--- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line". For
--- "purpose", see _inbox_insert_claim().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    purpose text, OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
+-- Whether a context has a line that a new message must join. A closed instance can have one, too:
+--
+--     1. A handler takes the last message of a line, and closes the instance.
+--     2. A put finds the instance locked, stores an INCOMING message, and commits.
+--     3. The handler commits without having seen it. Now only that message shows that others must wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type, context text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
-        UPDATE @extschema@.sequence_instance i SET state = i.state
-        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
-            SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
-        RETURNING i.* INTO instance;
-    ELSIF instance.id IS NULL THEN
+    RETURN (
+        SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+        WHERE l.name = declared.name AND l.context_id = context) IS TRUE;
+END $$;
+
+-- Locks and returns the instance of a context that has a line. Otherwise, returns NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
-        instance := @extschema@._inbox_lock_context(declared, context);
+        RETURN @extschema@._inbox_lock_context(declared, context);
     END IF;
-    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
-    IF is_claimed THEN
-        SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
-            WHERE m.message_type = type AND m.idempotence_id = key),
-            instance.id IS NULL AND (
-                SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
-                WHERE l.name = declared.name AND l.context_id = context)
-        INTO is_stored, new_line;
-    END IF;
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
+        SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
+    RETURNING i.* INTO instance;
+    RETURN instance;
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -4953,10 +5089,10 @@ END $$;
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering IS NOT DISTINCT FROM 'position' $$;
 
 -- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_uses_lines(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
@@ -4992,8 +5128,13 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ended_reason(wait text) RETURNS text
 LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the message ' || wait;
 
--- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
--- goes to the end of the line. Expects the instance to be locked.
+-- Decides whether a message may run. Expects the instance to be locked.
+--
+--     instance           afterwards has the position at which the context starts, which is not saved yet
+--     place              with arrival ordering, NULL becomes the end of the line
+--     decision           'process', 'buffered' or 'rejected'
+--     reason             why it cannot run
+--     rejected_because   the value for that column of its record
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
     INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
@@ -5037,7 +5178,9 @@ BEGIN
     END IF;
 END $$;
 
--- Where a failure stands. "known" is the record that the message already has.
+-- Returns where a failure stands, and why its sequence rejects it, if it does. Opens a line that it holds up.
+--
+--     known   the record that the message already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -5144,6 +5287,9 @@ END $$;
 
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
+--
+--     processed     the position that was just processed, if any
+--     may_release   false if the caller knows that no message waits for this one
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL,
     may_release boolean DEFAULT true)
@@ -5213,8 +5359,14 @@ BEGIN
     WHERE i.id = instance;
 END $$;
 
--- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
--- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
+-- Finds the new messages of a batch that are simple cases. An ordering is free to plan none.
+--
+--     fresh          the subscripts of the new messages
+--     will_process   whether the caller runs those that may run
+--     may_store      whether the plan may have messages that must be stored
+--     ns             the subscripts of the planned messages
+--     states         for each of them: PROCESSED, READY or WAITING
+--     places         for each of them, its place
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
     will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
@@ -5262,51 +5414,62 @@ BEGIN
     PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
 END $$;
 
--- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
--- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
--- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
+-- Stores a message as the decision on it says, and returns the id of its record. A rejected message becomes a dead
+-- letter and loses its claim. Expects the claim, and unless the decision is 'incoming', the instance to be locked.
+--
+--     message         has the place that _inbox_decide() has found, and why it was rejected
+--     keeps_content   as in _inbox_store_message()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_decided(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, decision text, reason text)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    message.sequence_instance_id := instance.id;
+    message.last_error := CASE decision WHEN 'rejected' THEN reason END;
+    message.state := CASE decision
+        WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
+    END;
+    IF decision = 'rejected' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+    ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    ELSIF decision = 'process' THEN
+        instance := @extschema@._inbox_open_line(declared, instance);
+    END IF;
+    RETURN @extschema@._inbox_store_message(message, payload, keeps_content);
+END $$;
+
+-- Carries out the results of _inbox_admit(), and expects its claim and its locks. Returns the id of the message's
+-- record, or NULL if it counts as processed.
+--
+--     will_process   whether the caller runs a message that may run. Otherwise, it is stored as READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance, place bigint, decision text, reason text, rejected_because text,
-    is_stored boolean, will_process boolean, OUT stored bigint, OUT released boolean)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, decision text, reason text, will_process boolean)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    old bigint;
+    failed_in bigint := message.sequence_instance_id;
+    stored    bigint;
+    ignored   boolean;     -- PERFORM would be a statement for the executor
 BEGIN
-    IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(
-            message.message_type, message.idempotence_id, false)).sequence_instance_id;
-    END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
+        IF failed_in IS NOT NULL OR @extschema@._inbox_keeps_snapshot() THEN     -- an old snapshot may miss a failure
             PERFORM @extschema@._inbox_resolve_failure(
-                message.message_type, message.idempotence_id, coalesce(old, instance.id));
+                message.message_type, message.idempotence_id, coalesce(failed_in, instance.id));
         END IF;
-        released := @extschema@._inbox_release_successors(declared, instance, place);
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
     ELSE
-        message.sequence_instance_id := instance.id;
-        message.position := place;
-        message.state := CASE decision
-            WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
-        END;
-        IF decision = 'rejected' THEN
-            message.rejected_because := rejected_because;
-            message.last_error := reason;
-            PERFORM @extschema@._inbox_delete_claim(
-                declared, message.message_type, message.idempotence_id, instance.id);
-        ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
-            instance := @extschema@._inbox_reopen(declared, instance);
-        ELSIF decision = 'process' THEN
-            instance := @extschema@._inbox_open_line(declared, instance);
-        END IF;
-        stored := @extschema@._inbox_store_message(message, payload);
+        stored := @extschema@._inbox_store_decided(declared, instance, message, payload, false, decision, reason);
         IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
             PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
         END IF;
     END IF;
-    IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
-        PERFORM @extschema@._inbox_message_has_passed(old);
+    IF failed_in IS NOT NULL AND failed_in IS DISTINCT FROM instance.id AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_message_has_passed(failed_in);     -- it was resent with another context
     END IF;
+    RETURN stored;
 END $$;
 
 -- Returns the first INCOMING messages of an instance, or with NULL, all.
@@ -5337,9 +5500,11 @@ BEGIN
         verdict := @extschema@._inbox_decide(
             declared, instance, message.message_type, message.idempotence_id, message.position);
         instance := verdict.instance;
-        PERFORM @extschema@._inbox_accept(
-            declared, @extschema@._inbox_without_content(message), NULL, instance, verdict.place, verdict.decision,
-            verdict.reason, verdict.rejected_because, false, false);
+        message := @extschema@._inbox_without_content(message);
+        message.position := verdict.place;
+        message.rejected_because := verdict.rejected_because;
+        PERFORM @extschema@._inbox_store_decided(
+            declared, instance, message, NULL, true, verdict.decision, verdict.reason);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
@@ -5493,6 +5658,9 @@ DECLARE
     outcome text;
 BEGIN
     FOREACH retry IN ARRAY retries LOOP
+        -- 1. A has locked the instance, and has listed its retries.
+        -- 2. A resend in another context deletes or replaces one, and commits. Without a line, it needs no lock here.
+        -- 3. A must leave that one alone.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
         CONTINUE WHEN message.state IS DISTINCT FROM 'FAILED';
         outcome := @extschema@._inbox_requeue(
@@ -5531,9 +5699,11 @@ EXCEPTION
         END IF;
 END $$;
 
--- Hands out a stored message: it counts as processed when this transaction commits. Returns NULL if there is no such
--- message. For "with_time", see _inbox_mark_processed(): a plain retry needs the time, so that a late inbox_fail()
--- cannot bring it back. Expects the claim, and the instance to be locked. Locks the record.
+-- Hands out a stored message: it counts as processed when this transaction commits. Returns its record, or NULL if
+-- there is none. Expects the claim, and the instance to be locked. Locks the record.
+--
+--     with_time   as in _inbox_mark_processed(). A plain retry always gets the time, so that a late inbox_fail() cannot
+--                 bring it back
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
@@ -5541,16 +5711,17 @@ LANGUAGE plpgsql AS $$
 DECLARE
     kind    text := CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END;
     message @extschema@.sequenced_message;
+    ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
         PERFORM @extschema@._inbox_mark_processed(
             declared, message.message_type, message.idempotence_id, message.created_at,
             with_time OR instance.id IS NULL AND message.state = 'FAILED');
-        PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
-        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
+        ignored := @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
-            PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
+            ignored := @extschema@._inbox_count(kind, message.message_type, 'retried');
         END IF;
     END IF;
     RETURN message;
@@ -5567,11 +5738,14 @@ BEGIN
             'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
--- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. "known" is the record that
--- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
+-- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. Expects the instance to be
+-- locked, and the caller to have deleted the claim.
+--
+--     keeps_content   as in _inbox_store_message()
+--     known           the record that it already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea, known @extschema@.sequenced_message)
+    payload bytea, keeps_content boolean, known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5585,12 +5759,12 @@ BEGIN
     IF known.invalid ->> 'consumer' <> declared.name THEN     -- another sequence has declared its type since
         message.invalid := known.invalid || jsonb_build_object('consumer', declared.name);
     END IF;
-    PERFORM @extschema@._inbox_store_message(message, payload);
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
+    IF @extschema@._inbox_uses_lines(declared) AND known.sequence_instance_id <> instance.id THEN
         -- It has failed in another context before.
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
@@ -5600,10 +5774,13 @@ BEGIN
     END IF;
 END $$;
 
--- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
--- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
+-- Locks the instance of a stored message, settles its INCOMING messages, and reads the message after that. For a plain
+-- consumer, it only reads the message, and the declaration and the instance are NULL.
+--
+--     settles_all   whether it also settles a backlog of more than 100 messages
+--     message       the record with an empty payload, or NULL if it is gone
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, needs_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
+    stored bigint, settles_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -5616,113 +5793,178 @@ BEGIN
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
         instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
-            CASE WHEN needs_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
+            CASE WHEN settles_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
     END LOOP;
     message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;
 -- The admission of a new message with a context: its locks, its claim, and the decision of its ordering.
+-- _inbox_insert_claim() explains the purpose of a claim.
 
--- Does _inbox_arrival_claim() for a message that may replace its own failure, for which it needs the lock of that
--- line. Locks of instances come before claims: if a failure has started a line while this waited for the claim, the
--- inner block gives the claim back, and this begins again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
-    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text,
-    purpose text)
-RETURNS record
+-- Claims a message of an arrival stream. Then looks for a line again, because the claim may have waited:
+--
+--     1. A finds no line, and so locks nothing.
+--     2. B records a failure in the same context, which starts a line, and commits.
+--     3. A gets the claim. Without the second look, it would overtake that failure.
+--
+-- A cannot wait for that line, because whoever has locked it may be waiting for A's claim.
+--
+--     instance     the line that the caller has locked, or NULL. Afterwards, the line that the message must join
+--     is_claimed   false for a duplicate
+--     is_busy      whether another transaction has locked that line
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    line record;
+    lock record;
 BEGIN
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+    is_busy := false;
+    IF is_claimed AND instance.id IS NULL AND @extschema@._inbox_has_line(declared, context) THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        instance := lock.instance;
+        is_busy := lock.is_busy;
+    END IF;
+END $$;
+
+-- Does the same for a message that may replace its own failure. That needs the lock of the line, so this does wait for
+-- one that has appeared: the inner block gives the claim back first, and the loop begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    is_busy := false;
     LOOP
         PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
-            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key, purpose);
-            EXIT WHEN line.new_line IS NOT TRUE;
+            IF instance.id IS NULL THEN
+                instance := @extschema@._inbox_lock_line(declared, context);
+            END IF;
+            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT @extschema@._inbox_has_line(declared, context);
             RAISE SQLSTATE 'IB001';
         EXCEPTION
             WHEN SQLSTATE 'IB001' THEN NULL;
         END;
     END LOOP;
-    RETURN line;
 END $$;
 
--- Locks the context of a message, unless the caller passes its locked "instance", takes the claim, and decides. Returns
--- what _inbox_decide() returns, or the decision duplicate, or incoming if the message can only get its place later.
--- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
--- "is_stored" says whether the message may have a record, and afterwards whether it has one.
+-- Does _inbox_admit() for an arrival stream. It claims first, because most contexts have no instance to decide in.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_then_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    claim   record;
+    settled @extschema@.sequence_instance;
+    verdict record;
+BEGIN
+    IF may_replace THEN
+        claim := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
+    ELSE
+        claim := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
+    END IF;
+    IF NOT claim.is_claimed THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := claim.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    IF instance.id IS NULL THEN     -- nothing is in line
+        decision := 'process';
+        RETURN;
+    END IF;
+
+    -- The INCOMING messages get their places first. If they cannot, it becomes one of them.
+    settled := CASE
+        WHEN claim.is_busy THEN NULL
+        WHEN message.sequence_instance_id IS NULL THEN @extschema@._inbox_settle_few(declared, instance)
+        ELSE @extschema@._inbox_settle(declared, instance)
+    END;
+    IF settled.id IS NULL THEN
+        decision := 'incoming';
+        reason := 'waits for an earlier message of its context';
+        RETURN;
+    ELSIF message.sequence_instance_id = instance.id THEN     -- it takes the place of its failure
+        message.position := (@extschema@._inbox_find_message(type, key, false)).position;
+    END IF;
+    verdict := @extschema@._inbox_decide(declared, settled, type, key, message.position);
+    instance := verdict.instance;
+    message.position := verdict.place;
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Does _inbox_admit() for the other orderings. They decide first, because their claims record whether a message runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide_then_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    verdict record;
+BEGIN
+    IF may_replace AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
+    END IF;
+    instance := CASE
+        WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
+        ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
+    END;
+    verdict := @extschema@._inbox_decide(declared, instance, type, key, message.position);
+    IF NOT @extschema@._inbox_insert_claim(
+        declared, type, key, instance.id, CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
+    THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := verdict.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Claims a new message and decides on it. _inbox_accept() carries out the results.
+--
+--     instance       the locked instance of the context. With NULL, this locks it, but for an arrival stream only if
+--                    the message may have a record. Afterwards, NULL means that an arrival context has no line
+--     message        afterwards also has its place, why it is rejected, and the instance of an earlier failure
+--     will_process   whether the caller runs it as soon as it may. Its claim is then marked as processed right away
+--     may_replace    whether it may have a record
+--     decision       that of _inbox_decide(), 'duplicate', or 'incoming' if it can only get its place later
+--     reason         why it cannot run
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    INOUT place bigint, will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text,
-    OUT rejected_because text)
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, will_process boolean, may_replace boolean, OUT decision text,
+    OUT reason text)
 LANGUAGE plpgsql AS $$
 DECLARE
     purpose text := CASE WHEN will_process THEN 'processed' ELSE 'stored' END;
-    line    record;
-    lock    record;
-    known   @extschema@.sequenced_message;
     verdict record;
 BEGIN
-    decision := 'duplicate';
-    IF declared.ordering <> 'arrival' THEN
-        IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
-        END IF;
-        instance := CASE
-            WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
-            ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
-        END;
-        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
-        IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance.id,
-            CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
-        THEN
-            RETURN;
-        END IF;
-        is_stored := @extschema@._inbox_is_stored(type, key);
+    IF declared.ordering = 'arrival' THEN
+        verdict := @extschema@._inbox_claim_then_decide(declared, instance, context, message, purpose, may_replace);
     ELSE
-        IF is_stored THEN
-            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
-        ELSE
-            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
-        END IF;
-        IF NOT line.is_claimed THEN
-            RETURN;
-        END IF;
-        is_stored := line.is_stored;
-        IF (line.instance).id IS NULL AND line.new_line IS NOT TRUE THEN     -- nothing is in line
-            decision := 'process';
-            RETURN;
-        END IF;
-        instance := line.instance;
-        decision := 'incoming';
-        reason := 'waits for an earlier message of its context';
-        IF line.new_line THEN     -- whoever has locked it may be waiting for this claim
-            lock := @extschema@._inbox_try_lock_context(declared, context);
-            instance := lock.instance;
-            IF lock.is_busy THEN
-                RETURN;
-            END IF;
-        END IF;
-        IF is_stored THEN
-            instance := @extschema@._inbox_settle(declared, instance);
-            known := @extschema@._inbox_find_message(type, key, false);
-            place := CASE WHEN known.sequence_instance_id = instance.id THEN known.position END;
-        ELSE
-            line.instance := @extschema@._inbox_settle_few(declared, instance);
-            IF (line.instance).id IS NULL THEN
-                RETURN;
-            END IF;
-            instance := line.instance;
-        END IF;
-        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
+        verdict := @extschema@._inbox_decide_then_claim(declared, instance, context, message, purpose, may_replace);
     END IF;
     instance := verdict.instance;
-    place := verdict.place;
+    message := verdict.message;
     decision := verdict.decision;
     reason := verdict.reason;
-    rejected_because := verdict.rejected_because;
 END $$;
 
--- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
+-- Returns what is known about a duplicate. Raises an error if its position shows that it is a different message.
+--
+--     instance   the instance that has received it, or else that of the context
+--     stored     the id of its record, if it has one
+--     reason     says so if it was first received elsewhere
+--     released   whether that instance has a READY message
 CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
@@ -5757,8 +5999,9 @@ END $$;
 -- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
 -- others to the code for single messages, and has the same result as that would have.
 --
--- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup
--- is a scalar subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
+-- A batch is a set of parallel arrays, one for each field of its messages. The parameter ns has the subscripts of the
+-- messages that a step may take: the selected ones. Every lookup is a scalar subquery or has a LIMIT, so that Postgres
+-- cannot turn it into a join that reads a whole table.
 
 -- Returns the instance of each context, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
@@ -5770,7 +6013,7 @@ BEGIN
 END $$;
 
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
--- the new messages "ns" need. Returns the instance of each message, or NULL.
+-- the selected messages need. Returns the instance of each message, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
     declared @extschema@.sequence_type, contexts text[], ns integer[])
 RETURNS bigint[]
@@ -5818,8 +6061,12 @@ BEGIN
     RETURN instances;
 END $$;
 
--- Updates each instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
--- message that was processed in it. A line that is not complete is open afterwards. Expects them to be locked.
+-- Updates each instance once: for the reason, see _inbox_lock_instance(). A line that is not complete is open
+-- afterwards. Expects them to be locked.
+--
+--     touched    all instances in which the batch has processed or stored a message
+--     passed     an instance once for each message that was processed in it
+--     complete   the instances to close
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
     declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
 RETURNS void
@@ -5843,9 +6090,11 @@ BEGIN
     END IF;
 END $$;
 
--- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
--- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases". Expects
--- the gate, and the instances to be locked.
+-- Claims the selected new messages, all or none. Returns false if another transaction has claimed or stored one of them
+-- since the caller looked, or has started a line for it. Expects the gate, and the instances to be locked.
+--
+--     aliases   the other claim names of the messages. It also returns false if one may be known under them
+--     states    for each selected message, its state in the plan
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
     ns integer[], states text[])
@@ -5871,9 +6120,14 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts whose messages "ns" are a run: the only READY message, and the waiting ones that follow it. With
--- position ordering, they must have the next positions. Returns those messages and their records, the "successors"
--- that they release with their instances, and the lines that they leave "complete".
+-- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
+-- With position ordering, they must have the next positions.
+--
+--     ns           afterwards only has the messages of those contexts
+--     records      the ids of their records
+--     successors   the records that the runs release
+--     released     the instance of each of those
+--     complete     the lines that the runs leave empty
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
@@ -5881,11 +6135,15 @@ LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
         SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
+            -- Only an arrival line has no next position. It is complete if no record follows the run.
             i.next_position IS NULL AND cardinality(line.ids) = c.length AND NOT i.has_incoming AS is_complete,
+            -- The record that follows is released, unless there is a gap before its position.
             CASE WHEN (line.places[c.length + 1] - c.length <> i.next_position) IS NOT TRUE
                 THEN line.ids[c.length + 1]
             END AS successor
+        -- c: the selected messages of each context, in the order of the batch.
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
+        -- i: its instance, if that is open and has no retry, dead letter, skipped or forced message in the way.
         CROSS JOIN LATERAL (
             SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
             WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND CASE
@@ -5893,13 +6151,15 @@ BEGIN
                 ELSE greatest(0, l.last_failed, l.last_skipped) < l.next_position
             END) IS TRUE
             LIMIT 1) AS i
+        -- line: the front of the line, with one record more than the batch has messages. A second READY one is read
+        -- only to notice it.
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
                 WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
                 count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
-                    FROM @extschema@.sequenced_message o
+                 FROM @extschema@.sequenced_message o
                  WHERE o.sequence_instance_id = c.instance AND o.state = 'READY' LIMIT 2)
                 UNION ALL
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id,
@@ -5907,8 +6167,10 @@ BEGIN
                  FROM @extschema@.sequenced_message o
                  WHERE o.sequence_instance_id = c.instance AND o.state = 'WAITING' LIMIT c.length)
                 ORDER BY rank) AS m) AS line
+        -- The records are the selected messages, in their order. Only the first is READY, and it has a place. No
+        -- WAITING one can be ahead of it: with no failure in the way, that would have been released, too.
         WHERE line.matches = c.length AND line.ready = 1 AND line.places[1] > 0
-          AND (line.places[2] <= line.places[1]) IS NOT TRUE
+          -- Positions begin with the next one, and have no gap.
           AND (i.next_position IS NULL
               OR line.places[1] = i.next_position AND line.places[c.length] - c.length = i.next_position - 1))
     SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o),
@@ -6058,7 +6320,11 @@ BEGIN
 END $$;
 
 -- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
--- retention. Without a list, returns any of them.
+-- retention. Without a list, returns any of them. The list keeps the second look to the instances that are locked:
+--
+--     1. Housekeeping finds removable instances, and locks those that it can.
+--     2. A consumer has one of the others, and is storing a message in it.
+--     3. Without the list, the DELETE would wait for the consumer, and then delete its new message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -6154,8 +6420,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does one batch of each kind of work above. "more" says that one of them has a backlog. Locks the declarations, then
+-- Does one batch of each kind of work above, and returns the numbers of instances. Locks the declarations, then
 -- instances.
+--
+--     more   whether one kind has a backlog
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
     batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$
@@ -6223,14 +6491,27 @@ BEGIN
     RETURN current_setting('inbox.guard', true) IS NOT DISTINCT FROM 'open'
         OR EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
 END $$;
--- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
--- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
+-- Turns the arguments of inbox_take(), inbox_put() and inbox_record_failure() into a delivery. The functions of
+-- protocol/ pass it on in these parameters:
+--
+--     intent        what the caller does with a message that may run: 'take', 'put' or 'fail'
+--     declared      the sequence that is named like the consumer, or NULL
+--     consumer      as in the public call
+--     context       as in the public call
+--     message       the other arguments, as a row of sequenced_message that is not stored yet
+--     payload       its bytes. NULL is a tombstone if the row says so, and otherwise means that they were omitted
+--     claim_names   the names under which the consumer may know the message. A new claim gets the first one
+--     may_replace   whether the message has a record before it is claimed, whose instance must then be locked, too
 
 -- Whether one of the two arguments differs from its default, which each edition defines.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, payload_text text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_payload_passed(payload bytea, payload_text text) RETURNS boolean
 LANGUAGE sql STABLE
 RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
     OR payload_text IS DISTINCT FROM @extschema@._inbox_no_payload_text();
+
+-- Whether a delivery or a record has a payload. A tombstone counts as one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, is_tombstone boolean) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN payload IS NOT NULL OR is_tombstone;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_payload() RETURNS void
 LANGUAGE sql AS $$
@@ -6238,6 +6519,7 @@ SELECT @extschema@._inbox_raise_invalid(
     'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
     'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.') $$;
 
+-- Returns the bytes that one of the two arguments has, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -6251,7 +6533,7 @@ BEGIN
     RETURN coalesce(bytes, encoded);
 END $$;
 
--- Locks the declarations.
+-- Checks the name of a consumer, and returns its sequence, or NULL. Locks the declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -6262,58 +6544,30 @@ BEGIN
     RETURN CASE WHEN @extschema@._inbox_lock_declarations() THEN @extschema@._inbox_declaration(consumer) END;
 END $$;
 
--- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text)
+-- Returns the type under which a message is claimed and stored. Its label only counts if it has a context, and its
+-- sequence is declared with types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_type(is_untyped boolean, consumer text, context text, label text)
 RETURNS text
-LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(label, consumer) END;
 
--- "is_tombstone" is NULL if the payload was omitted.
+-- Returns the row of a delivery. The caller still has to mark a tombstone.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
-    declared @extschema@.sequence_type, consumer text, key text, context text, is_tombstone boolean, type text,
-    place bigint, message_key bytea, headers jsonb)
+    declared @extschema@.sequence_type, consumer text, key text, context text, label text, place bigint,
+    message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message;
 BEGIN
-    message.message_type := @extschema@._inbox_key_type(
-        @extschema@._inbox_is_untyped(declared), consumer, context, type);
+    message.message_type := @extschema@._inbox_message_type(
+        @extschema@._inbox_is_untyped(declared), consumer, context, label);
     message.idempotence_id := key;
     message.position := CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END;
     message.message_key := message_key;
     message.headers := headers;
-    message.label := type;
-    message.is_tombstone := is_tombstone;
+    message.label := label;
+    message.is_tombstone := false;
     RETURN message;
-END $$;
-
--- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has
--- with or without a context, or had under an earlier declaration, if it "has_former" types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
-    declared @extschema@.sequence_type, consumer text, context text, type text, has_former boolean)
-RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    is_untyped  boolean := @extschema@._inbox_is_untyped(declared);
-    own         text := CASE
-        WHEN context IS NULL THEN consumer
-        ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type))
-    END;
-    was_untyped boolean;
-    had_type    boolean;
-    others      text[];
-BEGIN
-    IF has_former THEN
-        SELECT bool_or(f.for_all_types), bool_or(f.message_type = type AND type <> consumer) INTO was_untyped, had_type
-        FROM @extschema@.sequence_former_type f WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
-    END IF;
-    IF is_untyped OR was_untyped THEN
-        others := @extschema@._inbox_names_of(consumer);
-    END IF;
-    IF had_type IS TRUE AND @extschema@._inbox_sequence_of(type) IS NULL THEN
-        others := others || @extschema@._inbox_stream_name(type);
-    END IF;
-    RETURN own || array_remove(others, own);
 END $$;
 
 -- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
@@ -6332,29 +6586,145 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
+LANGUAGE sql IMMUTABLE RETURN key IS NOT NULL AND key ^@ 'invalid:' AND length(key) = 72;
 
--- Returns the stored copy of a delivery. One that inbox_fail() stored without a payload does not count: it needs the
--- resend. A dead letter that was invalid, or rejected for its position or type, "yields" to a valid delivery.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
-    consumer text, claim_names text[], key text, has_payload boolean,
-    OUT stored bigint, OUT name text, OUT is_dead boolean, OUT yields boolean)
+-- Returns the claim names of a message under today's declaration. A stream without types knows a message by its id
+-- alone, so a delivery with a context and one without are the same message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_current_claim_names(is_untyped boolean, context text, type text)
+RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN is_untyped AND context IS NULL THEN ARRAY[type, @extschema@._inbox_stream_name(type)]
+    WHEN is_untyped THEN ARRAY[@extschema@._inbox_stream_name(type), type]
+    WHEN context IS NULL THEN ARRAY[type]
+    ELSE ARRAY[@extschema@._inbox_stream_name(type)]
+END;
+
+-- Returns all claim names of a message: those of today's declaration, and then those of earlier ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
+    declared @extschema@.sequence_type, consumer text, key text, context text, label text)
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    names      text[] := @extschema@._inbox_current_claim_names(
+        is_untyped, context, @extschema@._inbox_message_type(is_untyped, consumer, context, label));
+    former     record;
+BEGIN
+    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = label AND label <> consumer) AS had_type
+    INTO former
+    FROM @extschema@.sequence_former_type f WHERE f.sequence_name = consumer AND f.message_type IN (consumer, label);
+    IF former.was_untyped AND NOT is_untyped THEN
+        names := names || array_remove(@extschema@._inbox_names_of(consumer), names[1]);
+    END IF;
+    -- Once another sequence has declared the type, its claims are no longer ours.
+    IF former.had_type AND @extschema@._inbox_sequence_of(label) IS NULL THEN
+        names := names || array_remove(ARRAY[@extschema@._inbox_stream_name(label)], names[1]);
+    END IF;
+    -- An invalid message with this id is stored as a plain one. It comes back after an operator has retried it.
+    IF @extschema@._inbox_is_substitute_id(key) THEN
+        names := names || array_remove(ARRAY[consumer], names[1]);
+    END IF;
+    RETURN names;
+END $$;
+-- Pausing a consumer. A pause takes no lock, so running handlers finish.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_paused(name text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    FOREACH name IN ARRAY claim_names LOOP
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name);
+END $$;
+
+-- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_pause.consumer;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = consumer) AND NOT EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.message_type = consumer AND num_nulls(m.sequence_instance_id) = 1)
+    THEN
+        IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
+            RAISE WARNING USING
+                MESSAGE = format('consumer "%s" is not known', @extschema@._inbox_shorten(consumer)),
+                DETAIL = 'No sequence, stored message or recent claim has this consumer. It is paused anyway.',
+                HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
+        END IF;
+    END IF;
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (consumer) ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_pause IS
+    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
+
+-- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_resume.consumer;
+    now      timestamptz := clock_timestamp();
+    since    timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
+    INTO since;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.sequence_instance i
+    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequence_instance o
+        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
+        ORDER BY o.context_id FOR NO KEY UPDATE));
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
+-- The first step of the general path: what is known about a delivery, and whether it is valid. It locks no instance.
+-- All functions expect the declarations to be locked. delivery.sql explains their common parameters.
+
+-- Finds the record that a consumer already has of a message.
+--
+--     has_payload   whether the delivery brings one. If so, a failure that inbox_fail() has stored without a payload
+--                   is not found, because the resend must take its place
+--     stored        the id of the record, or NULL
+--     claim_name    the name under which it was found
+--     is_dead       whether it is a dead letter
+--     yields        whether a valid delivery replaces it. That is so for a dead letter that was invalid, or was
+--                   rejected for its position or type, unless an operator has tried to run it since
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
+    consumer text, claim_names text[], key text, has_payload boolean,
+    OUT stored bigint, OUT claim_name text, OUT is_dead boolean, OUT yields boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type        text;
+    is_stored   boolean;
+    was_refused boolean;
+BEGIN
+    FOREACH claim_name IN ARRAY claim_names LOOP
+        IF type IS DISTINCT FROM @extschema@._inbox_type_of(claim_name) THEN     -- two names can have one type
+            type := @extschema@._inbox_type_of(claim_name);
+            is_stored := @extschema@._inbox_is_stored(type, key) IS TRUE;
+        END IF;
+        CONTINUE WHEN NOT is_stored;
         SELECT m.id, @extschema@._inbox_is_dead(m.state, m.next_attempt_at),
             m.rejected_because <> 'instance_ended' OR m.invalid IS NOT NULL AND m.forgiven_attempts = 0
-        INTO stored, is_dead, yields
+        INTO stored, is_dead, was_refused
         FROM @extschema@.sequenced_message m
-        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
-          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
+        WHERE m.message_type = type AND m.idempotence_id = key
+          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(claim_name)
           AND consumer = coalesce(
               (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
-          AND NOT (has_payload AND name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0
-              AND m.payload IS NULL AND NOT m.is_tombstone);
+          AND NOT (has_payload AND claim_name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0
+              AND NOT @extschema@._inbox_has_payload(m.payload, m.is_tombstone));
         EXIT WHEN FOUND;
     END LOOP;
-    yields := (yields AND is_dead AND has_payload AND name IN (claim_names[1], consumer)
+    yields := (was_refused AND is_dead AND has_payload AND claim_name IN (claim_names[1], consumer)
         AND NOT @extschema@._inbox_is_substitute_id(key)) IS TRUE;
 END $$;
 
@@ -6374,154 +6744,175 @@ BEGIN
         FOR UPDATE SKIP LOCKED);
 END $$;
 
--- Reads all that an ordinary delivery needs in one statement, so that the other lookups only run if they can succeed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_survey(
-    name text, type text, key text, OUT is_paused boolean, OUT has_former boolean, OUT owner text,
-    OUT is_stored boolean)
+-- Without a context, a message of a sequence with types is claimed by its id alone, so two types must not share an id.
+-- Binds the id of such a message to its type, and returns false if another type has it. Takes the gate and claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_id(
+    declared @extschema@.sequence_type, context text, label text, key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name),
-        EXISTS (SELECT FROM @extschema@.sequence_former_type f WHERE f.sequence_name = name),
-        (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type),
-        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
-    INTO is_paused, has_former, owner, is_stored;
+    IF context IS NULL AND label IS NOT NULL AND @extschema@._inbox_is_valid_key(declared.name, key)
+        AND NOT @extschema@._inbox_is_substitute_id(key) AND NOT @extschema@._inbox_is_untyped(declared)
+        AND @extschema@._inbox_sequence_of(label) = declared.name
+    THEN
+        RETURN @extschema@._inbox_bind_to_type(declared.name, label, key);
+    END IF;
+    RETURN true;
 END $$;
 
--- Raises an error if a delivery is invalid. Unless the caller "keeps" it: then "problem" is the message of the error,
--- and "has_key" says whether it can be stored in its context. One that was kept before is "stored", or not "is_new".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_validate(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
-    OUT problem text, OUT has_key boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    other      text;
-    substitute text;
-BEGIN
-    has_key := false;
-    PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id);
-    PERFORM @extschema@._inbox_check_text('context', context, 1024) WHERE context IS NOT NULL;
-    SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id
-      AND m.sequence_instance_id IS NOT NULL AND context IS NOT NULL;
-    IF other <> declared.name THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
-            'A message type belongs to one sequence at most.',
-            'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT is_bound THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('messages of two types have the id "%s"', @extschema@._inbox_shorten(message.idempotence_id)),
-            'Without a context, the type is not part of the key.', 'Pass a context, or use ids that are unique.');
-    ELSIF NOT is_new AND message.position >= 1 THEN     -- only a position shows that the claim is of another message
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
-    END IF;
-    has_key := true;
-    IF is_new AND NOT is_declared THEN
-        PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
-    ELSIF is_new AND context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN
-        PERFORM @extschema@._inbox_check_position(declared.name, message.position);
-    END IF;
-    IF is_new AND (keeps OR stored IS NOT NULL) THEN
-        PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
-    END IF;
-    stored := NULL;
-EXCEPTION
-    WHEN data_exception OR undefined_object THEN
-        substitute := @extschema@._inbox_substitute_id(context, message, payload);
-        stored := coalesce(
-            stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
-        is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
-        IF is_new AND NOT keeps THEN
-            RAISE;
-        END IF;
-        problem := SQLERRM;
-END $$;
-
--- Looks a delivery up, and validates it unless a "stored" copy decides about it. "intent" is 'take', 'put' or 'fail',
--- and the next three arguments are from _inbox_survey(). A wrong configuration always raises an error. For the last
--- two results, see _inbox_validate(). Expects the declarations to be locked, and takes the gate of the ring.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, intent text, has_former boolean, owner text, is_stored boolean, OUT claim_names text[],
-    OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
+-- Returns true if a message turns out to be a duplicate before it is claimed. Otherwise, its claim still can. Raises an
+-- error for a new message without a payload. Takes the gate, and without a payload, claims.
+--
+--     is_declared   whether its sequence has its type. True without a context
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    has_payload boolean, claim_names text[], is_declared boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     key         text := message.idempotence_id;
-    is_valid    boolean := (@extschema@._inbox_is_valid_key(message.message_type, key)
-        AND @extschema@._inbox_is_valid_key(consumer, coalesce(context, consumer))) IS TRUE;
-    -- Whether it needs _inbox_validate(), and its subtransaction.
-    is_odd      boolean := is_stored OR NOT is_valid;
-    is_bound    boolean;
-    is_declared boolean;
-    result      record;
+    is_valid    boolean := @extschema@._inbox_is_valid_key(message.message_type, key) IS TRUE
+        AND (context IS NULL OR @extschema@._inbox_is_valid_key(message.message_type, context));
+    -- A duplicate must neither create an instance nor be refused for its type. A take with arrival ordering creates
+    -- none, so it goes on to the claim.
+    looks_first boolean := context IS NOT NULL
+        AND NOT (is_declared AND intent = 'take' AND declared.ordering = 'arrival');
 BEGIN
-    claim_names := CASE
-        WHEN context IS NULL AND declared.name IS NULL AND NOT has_former THEN ARRAY[consumer]
-        ELSE @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former)
-    END;
-    IF is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)
-        OR context IS NULL AND declared.name IS NOT NULL
-    THEN
-        IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
-            claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
-        ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL AND NOT @extschema@._inbox_is_untyped(declared)
-        THEN
-            is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
-                OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
-        END IF;
-        IF is_bound IS NOT FALSE THEN
-            result := @extschema@._inbox_stored_copy(consumer, claim_names, key, message.is_tombstone IS NOT NULL);
-            stored := result.stored;
-            IF stored IS NOT NULL AND NOT result.yields THEN
-                IF result.is_dead AND message.is_tombstone IS NOT NULL THEN
-                    PERFORM @extschema@._inbox_note_resend(stored, payload);
-                END IF;
-                is_new := false;
-                RETURN;
-            END IF;
-        END IF;
-        is_odd := is_odd OR stored IS NOT NULL OR is_bound IS FALSE;
+    IF is_valid AND looks_first AND @extschema@._inbox_is_claimed(declared, message.message_type, key) THEN
+        RETURN true;
+    ELSIF has_payload THEN
+        RETURN false;
+    ELSIF NOT is_valid OR @extschema@._inbox_reserve_names(claim_names, key) THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
+    RETURN true;
+END $$;
 
-    is_new := true;
-    IF context IS NOT NULL THEN
-        IF declared.name IS NULL AND stored IS NULL THEN
-            PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
-        ELSIF owner IS DISTINCT FROM consumer THEN
-            is_declared := owner IS NULL AND @extschema@._inbox_is_untyped(declared)
-                OR @extschema@._inbox_check_type(consumer, message.message_type);
-        END IF;
-        -- A duplicate needs no lock. But neither does a healthy line, so there the claim can tell.
-        IF is_valid AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared) THEN
-            is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
-            is_odd := is_odd OR NOT is_declared
-                OR @extschema@._inbox_has_positions(declared)
-                AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE;
-        END IF;
+-- Raises an error unless the type, id and context of a delivery name one message, and no other.
+--
+--     is_bound       the result of _inbox_bind_id()
+--     is_duplicate   the result of _inbox_sort_out_duplicate()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_identity(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, is_bound boolean,
+    is_duplicate boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    key   text := message.idempotence_id;
+    owner text;
+BEGIN
+    IF @extschema@._inbox_is_valid_key(message.message_type, key) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', key);
+    ELSIF NOT @extschema@._inbox_is_valid_key(message.message_type, context) THEN
+        PERFORM @extschema@._inbox_check_text('context', context, 1024);
+    ELSIF NOT is_bound THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('messages of two types have the id "%s"', @extschema@._inbox_shorten(key)),
+            'Without a context, the type is not part of the key.', 'Pass a context, or use ids that are unique.');
     END IF;
-    IF is_new AND message.is_tombstone IS NULL THEN     -- a duplicate needs no payload
-        is_new := NOT (is_valid AND @extschema@._inbox_is_claimed_as(claim_names, key));
-        IF is_new THEN
-            PERFORM @extschema@._inbox_raise_no_payload();
-        END IF;
+    IF context IS NOT NULL AND @extschema@._inbox_is_stored(message.message_type, key) THEN
+        SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO owner
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = message.message_type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
     END IF;
-    IF is_odd OR intent = 'fail' THEN
-        result := @extschema@._inbox_validate(
-            declared, consumer, context, message, payload, is_declared, is_bound, intent = 'fail', stored, is_new);
-        stored := result.stored;
-        is_new := result.is_new;
-        problem := result.problem;
-        has_key := result.has_key;
+    IF owner <> declared.name THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(owner)),
+            'A message type belongs to one sequence at most.',
+            'Give each sequence its own type names, or declare streams without types.');
+    ELSIF is_duplicate AND message.position >= 1 THEN     -- only a position shows that the claim is of another message
+        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
     END IF;
 END $$;
--- Claiming a delivery that delivery.sql has screened: a new message, or a stored one. All functions expect the
--- declarations to be locked.
+
+-- Raises an error unless the sequence of a new message has its type, and accepts its position.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_fit(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, is_declared boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT is_declared THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
+    ELSIF @extschema@._inbox_has_positions(declared) THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, message.position);
+    END IF;
+END $$;
+
+-- Screens a delivery. A wrong configuration always raises an error. An invalid message does so too, unless it is known
+-- already or the intent is 'fail'. Takes the gate.
+--
+--     finding   'new'            it can be admitted. Its claim may still show that it is a duplicate
+--               'duplicate'      it has a claim, and no record
+--               'stored'         its record decides what happens
+--               'invalid'        its type, position or size is wrong
+--               'unidentified'   the same for its id or context, so that it cannot be stored under them
+--     stored    the id of that record
+--     problem   the message of the error, for the last two findings
+CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], OUT finding text, OUT stored bigint, OUT problem text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_payload  boolean := @extschema@._inbox_has_payload(payload, message.is_tombstone);
+    is_bound     boolean := @extschema@._inbox_bind_id(declared, context, message.label, message.idempotence_id);
+    copy         record;
+    is_declared  boolean;
+    is_duplicate boolean;
+    substitute   text;
+BEGIN
+    IF is_bound THEN     -- otherwise, a record with this id is of another message
+        copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
+        stored := copy.stored;
+        IF stored IS NOT NULL AND NOT copy.yields THEN
+            IF copy.is_dead AND has_payload THEN
+                PERFORM @extschema@._inbox_note_resend(stored, payload);
+            END IF;
+            finding := 'stored';
+            RETURN;
+        END IF;
+    END IF;
+
+    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+    END IF;
+    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
+    is_duplicate := @extschema@._inbox_sort_out_duplicate(
+        intent, declared, context, message, has_payload, claim_names, is_declared);
+
+    BEGIN
+        finding := 'unidentified';
+        PERFORM @extschema@._inbox_check_identity(declared, context, message, is_bound, is_duplicate);
+        finding := 'invalid';
+        IF NOT is_duplicate AND context IS NOT NULL THEN
+            PERFORM @extschema@._inbox_check_fit(declared, message, is_declared);
+        END IF;
+        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- a take may run a larger message
+            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
+        END IF;
+        finding := CASE WHEN is_duplicate THEN 'duplicate' ELSE 'new' END;
+    EXCEPTION
+        WHEN data_exception OR undefined_object THEN
+            -- An earlier delivery may have been kept as a dead letter, under its own id or under the substitute.
+            problem := SQLERRM;
+            substitute := @extschema@._inbox_substitute_id(context, message, payload);
+            stored := coalesce(
+                stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
+            IF stored IS NOT NULL THEN
+                finding := 'stored';
+            ELSIF @extschema@._inbox_is_claimed(NULL, consumer, substitute) THEN
+                finding := 'duplicate';
+            ELSIF intent <> 'fail' THEN
+                RAISE;
+            END IF;
+    END;
+END $$;
+-- The second step of the general path: claiming a new message, or a stored one. All functions expect the declarations
+-- to be locked. delivery.sql explains their common parameters. As in the claim store, a message without a context is
+-- claimed like that of a plain consumer, with NULL for its declaration.
 
 -- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
 -- index sees it. The probe for a stream is rolled back, so its instance need not exist.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -6540,85 +6931,165 @@ BEGIN
     END LOOP;
 END $$;
 
--- Expects the claim of a new message. Gives it back and returns false if the message has another claim, or a stored
--- copy that the caller may not "replace". "is_stored" says whether it had a record of its own type once it was claimed.
--- "home" is NULL for a message without a context.
+-- Takes the second look at a message that the caller has just claimed. Gives the claim back and returns false if the
+-- message is claimed under another name, or has a record that stays. The screening cannot rule that out:
+--
+--     1. A screens the message, and finds nothing.
+--     2. B records a failure of it, which stores it and deletes its claim, and commits.
+--     3. A gets the claim. Without the second look, it would run a dead letter, or a retry that is not due.
+--
+--     is_acceptable   whether the delivery is valid and not rejected. Only then does it replace a record that yields
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
-    home @extschema@.sequence_type, consumer text, claim_names text[], key text, is_stored boolean, replaces boolean)
+    declared @extschema@.sequence_type, consumer text, claim_names text[], key text, is_acceptable boolean)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    is_new boolean := NOT @extschema@._inbox_is_claimed_as(claim_names[2:], key);
+    is_new boolean := @extschema@._inbox_reserve_names(claim_names[2:], key);
     copy   record;
 BEGIN
-    -- The plain name of an untyped stream is the only other one that has the same type, and for which nothing waited.
-    IF is_new AND (is_stored
-        OR claim_names[2:] <> '{}' AND claim_names <> ARRAY[@extschema@._inbox_stream_name(consumer), consumer])
-    THEN
+    IF is_new THEN
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, true);
-        is_new := copy.stored IS NULL OR copy.yields AND replaces;
-        IF is_new AND copy.yields AND copy.name <> claim_names[1] THEN     -- its context was invalid
+        is_new := copy.stored IS NULL OR copy.yields AND is_acceptable;
+        -- A dead letter whose context was invalid is stored as a plain message, so no later step would replace it.
+        IF is_new AND copy.yields AND copy.claim_name <> claim_names[1] THEN
             DELETE FROM @extschema@.sequenced_message m
             WHERE m.id = copy.stored AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at);
-            is_new := FOUND;
+            is_new := FOUND;     -- otherwise, an operator has just retried it
         END IF;
     END IF;
     IF NOT is_new THEN
-        PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
+        PERFORM @extschema@._inbox_forget_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key);
     ELSIF @extschema@._inbox_keeps_snapshot() THEN
-        PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
+        PERFORM @extschema@._inbox_probe_names(claim_names[2:], key);
     END IF;
     RETURN is_new;
 END $$;
 
--- Takes the claim of a new message without deciding on its order. "is_stored": it has a record that the caller must
--- replace.
+-- Takes and confirms the claim of a new message, without deciding on its order. Returns false for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
-    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text, replaces boolean,
-    OUT is_claimed boolean, OUT is_stored boolean)
+    declared @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text,
+    is_acceptable boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
-DECLARE
-    type text := @extschema@._inbox_type_of(claim_names[1]);
 BEGIN
-    is_claimed := @extschema@._inbox_insert_claim(home, type, key, instance, 'stored');
-    is_stored := is_claimed AND @extschema@._inbox_is_stored(type, key);
-    IF is_claimed AND (is_stored OR cardinality(claim_names) > 1) THEN
-        is_claimed := @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    IF @extschema@._inbox_insert_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
+    THEN
+        RETURN @extschema@._inbox_confirm_claim(declared, consumer, claim_names, key, is_acceptable);
     END IF;
+    RETURN false;
 END $$;
 
--- Locks the context of a new message, takes its claim, and stores it if it has to wait. Returns the decision. If that
--- is process, "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail'
--- leaves it to the caller.
---
--- A put does not wait for a running handler. It stores the message as INCOMING, and the next transaction that has the
--- lock gives it its place. Only a message that "is_stored" waits, because it already has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[], is_stored boolean, intent text)
+-- Does _inbox_admit_delivery() for a message without a context. Takes the claim, and locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_plain(
+    intent text, message @extschema@.sequenced_message, payload bytea, claim_names text[])
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    key      text := message.idempotence_id;
+    consumer text := message.message_type;
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(NULL, NULL, consumer, claim_names, message.idempotence_id, true) THEN
+        RETURN 'duplicate';
+    ELSIF intent = 'put' THEN
+        message.state := 'READY';
+        PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+        RETURN 'buffered';
+    ELSIF intent = 'take' THEN
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+    END IF;
+    RETURN 'process';
+END $$;
+
+-- A message cannot replace its failure without the lock of its context. Once it is claimed, it must not wait for that
+-- lock, whose holder may be waiting for the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE serialization_failure USING
+        MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
+END $$;
+
+-- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
+-- and the next transaction that has the lock gives it its place. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
+    declared @extschema@.sequence_type, instance bigint, message @extschema@.sequenced_message, payload bytea,
+    claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(
+        declared, instance, declared.name, claim_names, message.idempotence_id, true)
+    THEN
+        RETURN 'duplicate';
+    ELSIF @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    END IF;
+    message.sequence_instance_id := instance;
+    message.state := 'INCOMING';
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+    RETURN 'buffered';
+END $$;
+
+-- The rest of _inbox_admit_delivery(), once the context is locked. Takes the claim, and locks the record.
+--
+--     instance   the locked instance. For a take, NULL means that an arrival context has no line. In all other cases,
+--                _inbox_admit() then locks the instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_to_context(
+    intent text, declared @extschema@.sequence_type, instance @extschema@.sequence_instance, context text,
+    message @extschema@.sequenced_message, payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
+    ignored bigint;     -- PERFORM would be a statement for the executor
+BEGIN
+    IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
+        -- This raises an error if the claim is of a different message.
+        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
+    END IF;
+    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
+        declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
+    THEN
+        IF intent <> 'take' THEN     -- the line that was opened for it may be empty
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+        END IF;
+        RETURN 'duplicate';
+    ELSIF verdict.decision = 'incoming' AND (verdict.message).sequence_instance_id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    ELSIF verdict.decision = 'process' AND intent = 'fail' THEN
+        RETURN 'process';
+    END IF;
+    ignored := @extschema@._inbox_accept(
+        declared, verdict.instance, verdict.message, payload, verdict.decision, verdict.reason, intent = 'take');
+    RETURN CASE
+        WHEN verdict.decision = 'incoming' OR verdict.decision = 'process' AND intent = 'put' THEN 'buffered'
+        ELSE verdict.decision
+    END;
+END $$;
+
+-- Claims a new message with a context, and stores it if it has to wait or is put. Locks the instance, the claim and the
+-- record. Returns the decision:
+--
+--     'process'     a take has counted it as processed. For a failure, the caller has its claim and stores it
+--     'buffered'    it is stored, and a poll will return it
+--     'rejected'    it is stored as a dead letter
+--     'duplicate'   nothing has changed
+--
+-- A put does not wait for a running handler, unless the message has a record, and thus already a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
     instance @extschema@.sequence_instance;
     lock     record;
-    verdict  record;
 BEGIN
-    IF intent = 'put' AND NOT is_stored THEN
+    IF intent = 'put' AND NOT may_replace THEN
         lock := @extschema@._inbox_try_lock_context(declared, context);
-        instance := lock.instance;
         IF lock.is_busy THEN
-            IF NOT (@extschema@._inbox_claim_delivery(
-                declared, instance.id, declared.name, claim_names, key, false)).is_claimed
-            THEN
-                RETURN 'duplicate';
-            END IF;
-            message.sequence_instance_id := instance.id;
-            message.state := 'INCOMING';
-            PERFORM @extschema@._inbox_store_message(message, payload);
-            RETURN 'buffered';
+            RETURN @extschema@._inbox_put_incoming(declared, (lock.instance).id, message, payload, claim_names);
         END IF;
-        instance := @extschema@._inbox_open_line(declared, instance);
+        instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN
             -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
             PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
@@ -6626,39 +7097,36 @@ BEGIN
         END IF;
     ELSIF intent <> 'take' THEN
         instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
+    ELSIF declared.ordering = 'arrival' AND NOT may_replace THEN
+        instance := @extschema@._inbox_lock_line(declared, context);
     END IF;
-    verdict := @extschema@._inbox_admit(
-        declared, instance, context, message.message_type, key, message.position, intent = 'take', is_stored);
-    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
-        declared, declared.name, claim_names, key, verdict.is_stored, is_stored AND verdict.decision <> 'rejected')
-    THEN
-        IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
-            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);  -- raises an error if it is none
-        END IF;
-        -- Closes an empty line.
-        PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
-        RETURN 'duplicate';
-    ELSIF verdict.decision = 'incoming' AND verdict.is_stored THEN     -- waiting for its line could deadlock
-        RAISE serialization_failure USING
-            MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
-    ELSIF verdict.decision = 'process' AND (intent = 'fail' OR (verdict.instance).id IS NULL AND NOT verdict.is_stored)
-    THEN
-        RETURN 'process';
+    RETURN @extschema@._inbox_admit_to_context(
+        intent, declared, instance, context, message, payload, claim_names, may_replace);
+END $$;
+
+-- Admits a message that the screening has found to be new, with or without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_screened(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF context IS NULL THEN
+        RETURN @extschema@._inbox_admit_plain(intent, message, payload, claim_names);
     END IF;
-    lock := @extschema@._inbox_accept(
-        declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-        verdict.rejected_because, verdict.is_stored, intent = 'take');
-    RETURN replace(verdict.decision, 'incoming', 'buffered');
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, claim_names,
+        may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
 END $$;
 
 -- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
--- else its record. Also returns what _inbox_open_message() returns.
+-- else its record. The other results are those of _inbox_open_message().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
-    opened  record := @extschema@._inbox_open_message(stored, false);
+    opened  record := @extschema@._inbox_open_message(stored, settles_all => false);
     retries bigint[];
     head    record;
 BEGIN
@@ -6671,6 +7139,7 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
+        -- A due retry may be ahead of it. Only for the message itself does this wait for another transaction.
         retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
         IF retries = ARRAY[stored] THEN
             PERFORM @extschema@._inbox_requeue_all(declared, retries);
@@ -6683,17 +7152,259 @@ BEGIN
         WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
         is_claimed := head.id IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
-        IF NOT is_claimed AND message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
+        IF message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
             PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
-        -- It may have failed again while this waited for the claim.
+        -- No instance has kept the record as it was:
+        --
+        --     1. A and B both read a retry that is due.
+        --     2. B gets the claim, and A waits for it.
+        --     3. B records a failure, which makes the message a dead letter and deletes the claim, and commits.
+        --     4. A gets the claim. Without this second look, it would run the dead letter.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
         is_claimed := (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS TRUE;
         IF NOT is_claimed THEN
             PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
         END IF;
     END IF;
+END $$;
+-- The general path of inbox_take() and inbox_put(). It has all the rules, and decides every delivery correctly by
+-- itself. delivery.sql explains the parameters.
+
+-- Returns 'handed_out' if a take may run a stored message, and otherwise a decision of _inbox_admit_delivery(). Expects
+-- the declarations to be locked. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_general_path(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- While its consumer is paused, a take stores a new message, as a put does.
+    is_paused   boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
+    action      text := CASE WHEN is_paused THEN 'put' ELSE intent END;
+    claim_names text[] := @extschema@._inbox_claim_names(
+        declared, consumer, message.idempotence_id, context, message.label);
+    screened    record := @extschema@._inbox_screen(action, declared, consumer, context, message, payload, claim_names);
+    turn        record;
+BEGIN
+    IF screened.finding = 'new' THEN
+        RETURN @extschema@._inbox_admit_screened(action, declared, context, message, payload, claim_names);
+    ELSIF screened.finding = 'stored' AND action = 'take' THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed
+            AND (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL
+        THEN
+            RETURN 'handed_out';
+        END IF;
+    ELSIF screened.finding = 'stored' AND is_paused THEN     -- its lease must not expire during the pause
+        turn := @extschema@._inbox_open_message(screened.stored, settles_all => false);
+        PERFORM @extschema@._inbox_end_lease((turn.instance).id, screened.stored);
+    END IF;
+    RETURN 'duplicate';
+END $$;
+-- The ordinary path of inbox_take() and inbox_put(): a new, valid message, or the head of a line. It has no rules of
+-- its own. If a precondition fails, it returns 'undecided' and the general path does everything; the tests also run
+-- with _inbox_ordinary_path() doing only that.
+--
+-- extension/src/api/take.rs has the same preconditions. It needs a few more, because it cannot call the claim store.
+-- And it can take back a claim without a trace, whereas other transactions still wait for one that SQL has deleted.
+-- Once it has tried the claim, this path therefore never starts over: it goes on with the general path's admission.
+--
+-- All functions expect the declarations to be locked. delivery.sql explains their parameters.
+
+-- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
+-- The library calls this, too. Locks the instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
+    declared @extschema@.sequence_type, context text, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    head     bigint;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
+    RETURNING i.* INTO instance;
+    -- A retry that is due may be ahead of the first READY message.
+    SELECT CASE WHEN m.message_type = type AND m.idempotence_id = key THEN m.id END INTO head
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state = 'READY'
+      AND (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = instance.id ORDER BY r.position LIMIT 1)
+          IS NULL
+    ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1;
+    RETURN (@extschema@._inbox_hand_out(declared, instance, head, false)).id IS NOT NULL;
+END $$;
+
+-- The ordinary path of a message without a context. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_plain(
+    intent text, declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    name  text := message.message_type;
+    key   text := message.idempotence_id;
+    facts record;
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = name AND m.idempotence_id = key)
+            AS is_stored,
+        declared.name IS NOT NULL AS is_sequence,
+        EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f WHERE f.sequence_name = name) AS has_former_name
+    INTO facts;
+    IF NOT @extschema@._inbox_has_payload(payload, message.is_tombstone)
+        OR facts.is_stored
+        OR facts.is_sequence
+        OR facts.is_paused
+        OR facts.has_former_name
+    THEN
+        RETURN 'undecided';
+    ELSIF intent = 'take' THEN
+        IF NOT @extschema@._inbox_insert_claim(NULL, name, key, NULL, 'processed') THEN
+            RETURN 'duplicate';
+        ELSIF NOT @extschema@._inbox_is_stored(name, key) THEN     -- see _inbox_confirm_claim()
+            RETURN 'process';
+        END IF;
+        PERFORM @extschema@._inbox_forget_claim(NULL, name, key);
+    END IF;
+    RETURN @extschema@._inbox_admit_plain(intent, message, payload, ARRAY[name]);
+END $$;
+
+-- Takes a new message of an arrival context that has no line. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_arrival(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
+    is_untyped boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    facts record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
+        RETURN 'duplicate';
+    END IF;
+    -- The second look: see _inbox_arrival_claim() and _inbox_confirm_claim().
+    SELECT (SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+            WHERE l.name = declared.name AND l.context_id = context) IS TRUE AS has_line,
+        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
+            AS is_stored
+    INTO facts;
+    IF NOT facts.has_line AND NOT facts.is_stored THEN
+        RETURN 'process';
+    END IF;
+    PERFORM @extschema@._inbox_forget_claim(declared, type, key);
+    RETURN @extschema@._inbox_admit_to_context(
+        'take', declared, NULL, context, message, payload,
+        @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
+END $$;
+
+-- Takes a new message that has the next position of a stream, and moves its instance on. Locks that, then the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_position(
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, is_untyped boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    place bigint := message.position;
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
+    IF @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
+        -- The second look: the transaction that had the lock may have used the position, or stored a message.
+        UPDATE @extschema@.sequence_instance i SET next_position = place + 1
+        WHERE i.id = instance AND (i.state = 'OPEN' AND i.next_position = place AND i.processed_ahead = '{}') IS TRUE
+          AND (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance LIMIT 1) IS NULL
+          AND (SELECT true FROM @extschema@.sequenced_message m
+               WHERE m.message_type = type AND m.idempotence_id = key LIMIT 1) IS NULL;
+        IF FOUND THEN
+            RETURN 'process';
+        END IF;
+        PERFORM @extschema@._inbox_forget_claim(declared, type, key);
+    END IF;
+    RETURN @extschema@._inbox_admit_to_context(
+        'take', declared, NULL, context, message, payload,
+        @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
+END $$;
+
+-- The ordinary path of a message with a context. A new one that is put, has to wait or has release conditions is only
+-- spared the screening, which would find nothing. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type       text := message.message_type;
+    key        text := message.idempotence_id;
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    facts      record;
+BEGIN
+    SELECT coalesce(
+            (SELECT t.sequence_name = declared.name FROM @extschema@.sequence_message_type t
+             WHERE t.message_type = type),
+            is_untyped) AS is_declared,
+        EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = declared.name) AS is_paused,
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f
+            WHERE f.sequence_name = declared.name AND CASE
+                WHEN f.for_all_types THEN NOT is_untyped
+                ELSE f.message_type = message.label AND f.message_type <> type
+            END) AS has_former_name,
+        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
+            AS is_stored,
+        l.id AS instance, l.next_position, l.state IS NOT DISTINCT FROM 'OPEN' AS is_open,
+        l.is_empty IS NOT FALSE AS is_empty
+    INTO facts
+    FROM (SELECT) AS one LEFT JOIN @extschema@._inbox_line l ON l.name = declared.name AND l.context_id = context;
+
+    IF NOT facts.is_declared OR facts.is_paused THEN
+        RETURN 'undecided';
+    ELSIF facts.is_stored THEN
+        RETURN CASE
+            WHEN intent = 'take' AND @extschema@._inbox_take_head(declared, context, type, key) THEN 'handed_out'
+            ELSE 'undecided'
+        END;
+    ELSIF facts.has_former_name
+        OR NOT @extschema@._inbox_has_payload(payload, message.is_tombstone)
+        OR @extschema@._inbox_has_positions(declared) AND @extschema@._inbox_is_position(message.position) IS NOT TRUE
+    THEN
+        RETURN 'undecided';
+    END IF;
+
+    IF intent = 'take' AND declared.ordering = 'arrival' THEN
+        IF facts.is_empty AND NOT facts.is_open THEN
+            RETURN @extschema@._inbox_ordinary_arrival(declared, context, message, payload, is_untyped);
+        END IF;
+    ELSIF message.position < facts.next_position OR @extschema@._inbox_is_claimed(declared, type, key) THEN
+        -- With a position, it may be another message that has the same id.
+        RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
+    ELSIF intent = 'take' AND message.position = facts.next_position AND facts.is_empty
+        AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+    THEN
+        RETURN @extschema@._inbox_ordinary_position(declared, facts.instance, context, message, payload, is_untyped);
+    END IF;
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, @extschema@._inbox_current_claim_names(is_untyped, context, type),
+        may_replace => false);
+END $$;
+
+-- Returns what _inbox_general_path() would return, or 'undecided'.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_path(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE
+        WHEN @extschema@._inbox_keeps_snapshot() THEN 'undecided'
+        WHEN @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE THEN 'undecided'
+        WHEN @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN 'undecided'
+        WHEN context IS NULL THEN @extschema@._inbox_ordinary_plain(intent, declared, message, payload)
+        WHEN @extschema@._inbox_is_valid_key(declared.name, context) IS NOT TRUE THEN 'undecided'
+        ELSE @extschema@._inbox_ordinary_in_order(intent, declared, context, message, payload)
+    END;
 END $$;
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
@@ -6713,76 +7424,22 @@ BEGIN
     RETURN decision;
 END $$;
 
--- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
--- _inbox_claim_in_turn() would have the same result, with twice the statements. The library calls this, too.
--- Expects the declarations to be locked. Locks the instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
-    declared @extschema@.sequence_type, context text, type text, key text)
-RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
-SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    head     bigint;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
-    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
-        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
-        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
-    RETURNING i.* INTO instance;
-    SELECT CASE WHEN m.message_type = type AND m.idempotence_id = key THEN m.id END INTO head
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state = 'READY'
-      AND (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = instance.id ORDER BY r.position LIMIT 1)
-          IS NULL
-    ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1;
-    RETURN head IS NOT NULL AND (@extschema@._inbox_hand_out(declared, instance, head, false)).id IS NOT NULL;
-END $$;
-
--- Takes or puts one message, as "intent" says. For a paused consumer, a take stores the message and returns false.
--- Expects the declarations to be locked. Locks the instance, the claim and the record.
+-- Takes or puts one message, and returns the result of inbox_take() or inbox_put(). delivery.sql explains the
+-- parameters. Expects the declarations to be locked. Locks the instance, the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver(
     intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    key      text := message.idempotence_id;
-    facts    record := @extschema@._inbox_survey(consumer, message.message_type, key);
-    action   text := CASE WHEN facts.is_paused THEN 'put' ELSE intent END;
-    screened record;
-    claim    record;
-    decision text := 'duplicate';
+    decision text := @extschema@._inbox_ordinary_path(intent, declared, context, message, payload);
 BEGIN
-    IF action = 'take' AND facts.is_stored AND context IS NOT NULL
-        AND @extschema@._inbox_take_head(declared, context, message.message_type, key)
-    THEN
+    IF decision = 'undecided' THEN
+        decision := @extschema@._inbox_general_path(intent, declared, consumer, context, message, payload);
+    END IF;
+    IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
         RETURN true;
     END IF;
-    screened := @extschema@._inbox_screen(
-        declared, consumer, context, message, payload, action, facts.has_former, facts.owner, facts.is_stored);
-    IF screened.stored IS NOT NULL AND action = 'take' THEN
-        claim := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        IF claim.is_claimed THEN
-            RETURN (@extschema@._inbox_hand_out(claim.declared, claim.instance, screened.stored, false)).id IS NOT NULL;
-        END IF;
-    ELSIF screened.stored IS NOT NULL AND intent = 'take' THEN     -- its lease must not expire during the pause
-        claim := @extschema@._inbox_open_message(screened.stored, false);
-        PERFORM @extschema@._inbox_end_lease((claim.instance).id, screened.stored);
-    ELSIF screened.is_new AND context IS NOT NULL THEN
-        decision := @extschema@._inbox_admit_delivery(
-            declared, context, message, payload, screened.claim_names, facts.is_stored, action);
-    ELSIF screened.is_new THEN
-        claim := @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, key, facts.is_stored);
-        decision := CASE WHEN claim.is_claimed THEN 'process' ELSE 'duplicate' END;
-        IF claim.is_claimed AND action = 'put' THEN
-            message.state := 'READY';
-            PERFORM @extschema@._inbox_store_message(message, payload);
-        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
-            PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
-        END IF;
-    END IF;
-    decision := CASE WHEN decision = 'process' AND action = 'put' THEN 'buffered' ELSE decision END;
     decision := @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
     RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
@@ -6798,11 +7455,9 @@ DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
     message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer COLLATE "default", id, context, CASE
-            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
-        END,
-        type, position, message_key, headers);
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
     RETURN @extschema@._inbox_guard_commit(
         @extschema@._inbox_deliver('take', declared, consumer COLLATE "default", context, message, bytes));
 END $$;
@@ -6817,14 +7472,14 @@ SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO o
 DECLARE
     declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
     bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
-    IF NOT @extschema@._inbox_has_payload(payload, payload_text) THEN
+    IF NOT @extschema@._inbox_was_payload_passed(payload, payload_text) THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    RETURN @extschema@._inbox_deliver('put', declared, consumer COLLATE "default", context,
-        @extschema@._inbox_delivery(
-            declared, consumer COLLATE "default", id, context, bytes IS NULL, type, position, message_key, headers),
-        bytes);
+    message.is_tombstone := bytes IS NULL;
+    RETURN @extschema@._inbox_deliver('put', declared, consumer COLLATE "default", context, message, bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';
@@ -6849,16 +7504,20 @@ LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
         least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
--- Stores a message for a later attempt, and deletes its claim. Expects that claim, and the instance to be locked.
+-- Stores a message for a later attempt, and deletes its claim. Returns 'retry' or 'dead_letter'. Expects that claim,
+-- and the instance to be locked.
 --
---     cause          uses an attempt                                         next attempt
---     failure        yes                                                     after the backoff
---     crash          yes, and the message stays alone                        after the backoff
---     conflict       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     postponement   no                                                      after exactly "backoff"
+--     message         has the text of the failure as its last_error
+--     keeps_content   as in _inbox_store_message()
+--
+--     cause            uses an attempt                                         next attempt
+--     'failure'        yes                                                     after the backoff
+--     'crash'          yes, and the message stays alone                        after the backoff
+--     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
+--     'postponement'   no                                                      after the backoff, without jitter
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
-    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea, cause text, error text, max_attempts integer, backoff interval)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6869,124 +7528,121 @@ BEGIN
     message.attempts := coalesce(known.attempts, 0) + counts::integer;
     message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
     message.leased_alone := cause = 'crash';
-    message.last_error := error;
-    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(error) END;
+    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
     message.next_attempt_at := clock_timestamp() + CASE
         WHEN counts THEN @extschema@._inbox_backoff(
             coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
         WHEN cause = 'conflict' THEN least(backoff, '100 ms') * random()
         ELSE backoff
     END;
-    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known);
+    PERFORM @extschema@._inbox_forget_claim(declared, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, keeps_content, known);
     RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
--- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
--- a plain message, which holds nothing back, if need be with a substitute id. Locks the instance, then the claim and
--- the record.
+-- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in that context.
+-- Otherwise it becomes a plain message, which holds nothing back, if need be with a substitute id. The last two
+-- parameters are results of _inbox_screen(). Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, claim_names text[], has_key boolean, problem text)
+    payload bytea, claim_names text[], finding text, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    home     @extschema@.sequence_type;
     instance @extschema@.sequence_instance;
 BEGIN
     -- It may be invalid because it is too large. pg_dump still has to be able to read it.
     PERFORM @extschema@._inbox_check_limit(
         'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
+    message.last_error := problem;
     message.invalid := jsonb_build_object(
         'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
     IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id)
         AND NOT @extschema@._inbox_is_valid_key(consumer, context)
-    THEN
+    THEN     -- only its context is wrong, and the consumer knows a message by its id alone
         message.message_type := consumer;
         claim_names := consumer || array_remove(claim_names, consumer);
-    ELSIF NOT has_key THEN
+    ELSIF finding = 'unidentified' THEN
         message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
         message.message_type := consumer;
         claim_names := ARRAY[consumer];
     ELSIF context IS NOT NULL THEN
-        home := declared;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
         message.position := CASE WHEN @extschema@._inbox_is_position(message.position) THEN message.position END;
     END IF;
-    IF (@extschema@._inbox_claim_delivery(
-        home, instance.id, consumer, claim_names, message.idempotence_id, false)).is_claimed
+    declared := CASE WHEN instance.id IS NOT NULL THEN declared END;
+    IF @extschema@._inbox_claim_delivery(declared, instance.id, consumer, claim_names, message.idempotence_id, false)
     THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, 'failure', problem, 1, '0');
+        RETURN @extschema@._inbox_fail_claimed(declared, instance, message, payload, false, 'failure', 1, '0');
     END IF;
     RETURN 'ignored';
 END $$;
 
--- It takes the steps of inbox_take(), with its locks, so only a message that could run now can fail. One that has to
--- wait is stored. For the last four arguments, see _inbox_fail_claimed().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
-    consumer text, id text, context text, payload bytea, type text, place bigint, message_key bytea, headers jsonb,
-    payload_text text, cause text, error text, max_attempts integer, backoff interval)
+-- Does _inbox_fail_delivery() for a message that has a record, whose content stays.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_stored(
+    stored bigint, context text, message @extschema@.sequenced_message, payload bytea, cause text, max_attempts integer,
+    backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
-    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, CASE
-            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
-        END,
-        type, place, message_key, headers);
-    facts    record := @extschema@._inbox_survey(consumer, message.message_type, id);
-    screened record := @extschema@._inbox_screen(
-        declared, consumer, context, message, bytes, 'fail', facts.has_former, facts.owner, facts.is_stored);
-    turn     record;
-    decision text;
-    stored   @extschema@.sequenced_message;
+    turn    record := @extschema@._inbox_claim_in_turn(stored, context);
+    known   @extschema@.sequenced_message := turn.message;
+    failure @extschema@.sequenced_message := @extschema@._inbox_without_content(known);
 BEGIN
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        stored := turn.message;
-        IF NOT turn.is_claimed THEN
-            RETURN 'ignored';
-        ELSIF cause = 'postponement' AND backoff = '0' AND stored.state = 'READY' THEN
-            PERFORM @extschema@._inbox_end_lease(stored.sequence_instance_id, stored.id);
-            RETURN 'retry';
-        ELSIF stored.payload IS NULL AND NOT stored.is_tombstone THEN     -- it was stored without one
-            stored.is_tombstone := message.is_tombstone;
-        ELSE
-            stored := @extschema@._inbox_without_content(stored);
-            bytes := NULL;
-        END IF;
-        RETURN @extschema@._inbox_fail_claimed(
-            turn.declared, turn.instance, stored, bytes, cause, error, max_attempts, backoff);
-    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
-        IF (@extschema@._inbox_claim_delivery(
-            NULL, NULL, consumer, screened.claim_names, id, facts.is_stored)).is_claimed
-        THEN
-            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, cause, error, max_attempts, backoff);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL THEN
-        decision := @extschema@._inbox_admit_delivery(
-            declared, context, message, bytes, screened.claim_names, facts.is_stored, 'fail');
-        IF decision = 'process' THEN
-            RETURN @extschema@._inbox_fail_claimed(
-                declared, @extschema@._inbox_lock_context(declared, context), message, bytes, cause, error,
-                max_attempts, backoff);
-        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
-            screened := @extschema@._inbox_screen(
-                declared, consumer, context, message, bytes, 'fail', true, facts.owner, true);
-        END IF;
+    IF NOT turn.is_claimed THEN
+        RETURN 'ignored';
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- it stays as it is
+        PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
+        RETURN 'retry';
+    ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
+        payload := NULL;
+    ELSE     -- inbox_fail() has stored it without one
+        failure.is_tombstone := message.is_tombstone;
     END IF;
-    IF screened.is_new AND screened.problem IS NOT NULL THEN
+    failure.last_error := message.last_error;
+    RETURN @extschema@._inbox_fail_claimed(
+        turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
+END $$;
+
+-- Takes the general path of inbox_take(), with its locks, so only a message that could run now can fail. One that has
+-- to wait is stored. Returns the result of inbox_record_failure(). delivery.sql and _inbox_fail_claimed() explain the
+-- parameters. Expects the declarations to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, cause text, max_attempts integer, backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    key         text := message.idempotence_id;
+    claim_names text[] := @extschema@._inbox_claim_names(declared, consumer, key, context, message.label);
+    screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    decision    text;
+BEGIN
+    IF screened.finding = 'stored' THEN
+        RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
+    ELSIF screened.finding = 'new' THEN
+        decision := @extschema@._inbox_admit_screened('fail', declared, context, message, payload, claim_names);
+    END IF;
+    IF decision = 'process' AND context IS NULL THEN
+        RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, payload, false, cause, max_attempts, backoff);
+    ELSIF decision = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(
+            declared, @extschema@._inbox_lock_context(declared, context), message, payload, false, cause, max_attempts,
+            backoff);
+    ELSIF decision = 'duplicate' AND context IS NOT NULL THEN
+        -- If a different message has just won its id, it is invalid now.
+        screened := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    END IF;
+    IF screened.finding IN ('invalid', 'unidentified') THEN
         RETURN @extschema@._inbox_keep_invalid(
-            declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
+            declared, consumer, context, message, payload, claim_names, screened.finding, screened.problem);
     END IF;
     -- If inbox_take() was not rolled back, 'ignored' could lose the message.
     IF @extschema@._inbox_is_guarded()
-        AND (@extschema@._inbox_stored_copy(consumer, screened.claim_names, id, true)).stored IS NULL
+        AND (@extschema@._inbox_stored_copy(consumer, claim_names, key, true)).stored IS NULL
     THEN
-        PERFORM @extschema@._inbox_raise_processed_here(id);
+        PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
     RETURN 'ignored';
 END $$;
@@ -6999,12 +7655,19 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
+    message.last_error := error;
     RETURN @extschema@._inbox_fail_delivery(
-        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
+        declared, consumer COLLATE "default", context, message, bytes,
         CASE WHEN sqlstate COLLATE "default" IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
-        error, max_attempts, backoff);
+        max_attempts, backoff);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(
     text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
@@ -7018,16 +7681,22 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
     PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
     PERFORM @extschema@._inbox_check_delay('delay', delay);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
-        'postponement', NULL, NULL, delay);
+        declared, consumer COLLATE "default", context, message, bytes, 'postponement', NULL, delay);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
     'like inbox_record_failure(), but the message is due after exactly the delay, and uses no attempt';
--- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
+-- Batches. ordering/batch.sql takes the common cases and explains the parameters, and the functions for single messages
+-- do the rest.
 
 -- Checks that an array has one element for each id, unless it is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
@@ -7094,7 +7763,7 @@ BEGIN
           END);
 END $$;
 
--- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored
+-- Whether one of the selected messages is already stored under a different context. Such a resend can move the stored
 -- message, which affects the other messages of both contexts. The batch must then run as single calls, in the given
 -- order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(
@@ -7113,15 +7782,21 @@ BEGIN
 END $$;
 
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
--- context, each message stands alone. "unknown" are all new messages. It runs before anything is locked, so the next
--- steps check again what they rely on.
+-- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
+-- on. The results are subscripts.
+--
+--     ordinary     the result of _inbox_ordinary_messages()
+--     unknown      all messages without a claim or a record, which need an instance
+--     stored       the messages of the first kind of contexts
+--     fresh        the new messages of the second kind
+--     duplicates   its other messages
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
     OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
+    takes_duplicates boolean := intent <> 'receive' AND NOT @extschema@._inbox_has_positions(declared);
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
     unstored         integer[];
@@ -7169,8 +7844,11 @@ BEGIN
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
--- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
--- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
+-- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
+--
+--     intent      'take', 'put' or 'receive'
+--     results     for each message, what the public function returns. NULL marks one that is left
+--     instances   for each message, its locked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
     positions bigint[], labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
@@ -7255,20 +7933,21 @@ END $$;
 
 -- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
-    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    intent text, consumer text, keys text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
     size       integer := @extschema@._inbox_check_batch(
-        ids, contexts, labels, positions, payloads, message_keys, headers);
+        keys, contexts, labels, positions, payloads, message_keys, headers);
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
+    types      text[] := ARRAY(SELECT @extschema@._inbox_message_type(is_untyped, consumer, contexts[n], labels[n])
         FROM generate_series(1, size) AS n);
-    facts      record := @extschema@._inbox_survey(consumer, NULL, NULL);
+    is_paused  boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
     aliases    text[];
     results    boolean[];
+    message    @extschema@.sequenced_message;
     i          integer;
 BEGIN
     IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
@@ -7280,19 +7959,20 @@ BEGIN
     -- Any context will do, if the consumer has contexts.
     aliases := ARRAY(
         SELECT DISTINCT unnest(
-            (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
+            (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
-    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, ids, contexts);
+    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, keys, contexts);
     results := (@extschema@._inbox_run_batch(
-        declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
+        declared, CASE WHEN is_paused THEN 'put' ELSE intent END, aliases, types, keys, contexts, positions,
         labels, payloads, message_keys, headers)).results;
-    IF facts.is_paused AND intent = 'take' THEN
+    IF is_paused THEN
         results := array_replace(results, true, false);
     END IF;
-    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], @extschema@._inbox_delivery(
-            declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
-            labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, keys, contexts) LOOP
+        message := @extschema@._inbox_delivery(
+            declared, consumer, keys[i], contexts[i], labels[i], positions[i], message_keys[i], headers[i]);
+        message.is_tombstone := payloads IS NOT NULL AND payloads[i] IS NULL;
+        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], message, payloads[i]);
     END LOOP;
     PERFORM @extschema@._inbox_end_waits();
     RETURN results;
@@ -7334,9 +8014,16 @@ COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the messages that have been due the longest: plain ones, and the heads and retries of lines, each from their
--- queues. The search starts at the due time "since", and returns that of the first message for the next search. While a
--- snapshot is held, the index has entries of all messages that were processed, and a poll should pass them only once.
+-- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
+--
+--     types          the names under which the consumer's lines are queued
+--     contexts       if not NULL, it only looks at these contexts
+--     plain_queues   the queues of _inbox_due in which it looks for plain messages
+--     line_queues    the same for messages with a context
+--     since          the due time at which the search starts. Afterwards, that of the first message, for the next
+--                    search. While a snapshot is held, the index has entries of all messages that were processed, and
+--                    a poll should pass them only once
+--     messages       the ids of their records, the oldest first
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
     INOUT since timestamptz, OUT messages bigint[])
@@ -7345,6 +8032,7 @@ DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     IF contexts IS NOT NULL THEN
+        -- The candidates of each context are its head and its first due retry.
         messages := ARRAY(
             SELECT d.id
             FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
@@ -7361,6 +8049,7 @@ BEGIN
             ORDER BY d.due_at, d.id LIMIT at_most);
         RETURN;
     END IF;
+    -- Reads the front of each queue, and merges them. A READY message only counts if it is still the head of its line.
     SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
     FROM (
         SELECT d.id, d.due_at
@@ -7379,9 +8068,53 @@ BEGIN
         ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
+-- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
+-- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+--
+--     1. A finds a message that is due.
+--     2. B leases it, or records a failure with a backoff, and commits.
+--     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
+--
+--     tried           the retries that this poll has met already
+--     wants_expired   whether it looks for messages whose lease has expired, or for those without one
+--     heads           the heads and plain messages that it has locked
+--     retries         the retries of lines, for which it has only locked the instance
+--     lines           the instance of each of those
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
+    due bigint[], tried bigint[], wants_expired boolean, at_most integer,
+    OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    SELECT coalesce(array_agg(h.id) FILTER (WHERE NOT h.is_retry), '{}'), array_agg(h.id) FILTER (WHERE h.is_retry),
+        array_agg(h.instance) FILTER (WHERE h.is_retry)
+    INTO heads, retries, lines
+    FROM (
+        SELECT m.* FROM unnest(due) AS d (id)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance,
+                o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+            FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+        WHERE CASE
+            WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+            WHEN m.instance IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                THEN false
+            ELSE m.is_retry OR (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                  AND (o.leased_until IS NOT NULL OR o.leased_alone) = wants_expired
+                  AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                FOR UPDATE SKIP LOCKED)
+        END
+        LIMIT at_most) AS h;
+END $$;
+
 -- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
 -- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
--- may return, or 100 if that is more: later polls do the rest. For "since", see _inbox_due_messages().
+-- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
     INOUT since timestamptz, OUT heads bigint[])
@@ -7390,67 +8123,41 @@ DECLARE
     reach         bigint := at_most;
     requeues_left integer := greatest(at_most, 100);
     line_queues   text[] := queues;
-    now           timestamptz;
     search        record;
-    due           bigint[];
-    retries       bigint[];
-    lines         bigint[];
+    locked        record;
     requeued      bigint[];
     tried         bigint[] := '{}';
 BEGIN
     LOOP
         search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
         since := search.since;
-        due := search.messages;
-        heads := NULL;
-        EXIT WHEN due = '{}';
-        now := clock_timestamp();
-        -- The instance is locked first. The lock of a head also checks its newest version.
-        SELECT array_agg(h.id) FILTER (WHERE NOT h.is_retry), array_agg(h.id) FILTER (WHERE h.is_retry),
-            array_agg(h.instance) FILTER (WHERE h.is_retry)
-        INTO heads, retries, lines
-        FROM (
-            SELECT m.* FROM unnest(due) AS d (id)
-            CROSS JOIN LATERAL (
-                SELECT o.id, o.sequence_instance_id AS instance,
-                    o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
-                FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
-            WHERE CASE
-                WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
-                WHEN m.instance IS NOT NULL AND (
-                    SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
-                    FOR NO KEY UPDATE SKIP LOCKED) IS NULL
-                    THEN false
-                ELSE m.is_retry OR (
-                    SELECT true FROM @extschema@.sequenced_message o
-                    WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
-                      AND (o.leased_until IS NOT NULL OR o.leased_alone) = ('LEASED' = ANY (queues))
-                      AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
-                    FOR UPDATE SKIP LOCKED)
-            END
-            LIMIT at_most) AS h;
-        IF retries IS NOT NULL THEN
-            requeued := @extschema@._inbox_due_retries(lines, requeues_left);
+        heads := '{}';
+        EXIT WHEN search.messages = '{}';
+        locked := @extschema@._inbox_lock_due(search.messages, tried, 'LEASED' = ANY (queues), at_most);
+        heads := locked.heads;
+        IF locked.retries IS NOT NULL THEN
+            requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
             PERFORM @extschema@._inbox_try_requeue(declared, requeued);
             -- They have new due times, which are earlier if the clock was set back.
             SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
             INTO since FROM unnest(requeued) AS r (id);
-            tried := tried || retries;
+            tried := tried || locked.retries;
             requeues_left := requeues_left - greatest(cardinality(requeued), 1);
             IF requeues_left <= 0 THEN     -- only the queue READY has no retries
                 line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
             END IF;
         ELSE
-            EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(search.messages) < reach;
             reach := reach * 4;
         END IF;
     END LOOP;
-    heads := coalesce(heads, '{}');
 END $$;
 
 -- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
 -- a suspect, to be delivered alone. If that lease expires too, it has failed. One poll records up to 100 such
--- failures. The oldest lease has been expired "since" this time.
+-- failures.
+--
+--     since   when the oldest lease has expired
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
     backoff interval, since timestamptz)
@@ -7459,6 +8166,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     suspect bigint;
     message @extschema@.sequenced_message;
+    failure @extschema@.sequenced_message;
 BEGIN
     FOR failures IN 1 .. 100 LOOP
         suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
@@ -7466,18 +8174,22 @@ BEGIN
         IF message.leased_until IS NULL OR NOT message.leased_alone THEN
             RETURN suspect;
         END IF;
+        failure := @extschema@._inbox_without_content(message);
+        failure.last_error := 'the lease expired: the consumer crashed while it handled the message, or never took it';
         PERFORM @extschema@._inbox_fail_claimed(
             CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
-            @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
-            NULL, 'crash',
-            'the lease expired: the consumer crashed while it handled the message, or never took it',
-            max_attempts, backoff);
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), failure, NULL, true, 'crash', max_attempts,
+            backoff);
     END LOOP;
     RETURN NULL;
 END $$;
 
 -- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
 -- the waiting ones that are next. Expects the instances to be locked.
+--
+--     messages    the ids of their records, run after run
+--     sizes       the bytes of each
+--     are_ready   whether each is READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -7487,6 +8199,7 @@ DECLARE
 BEGIN
     IF at_most = 0 THEN
         messages := heads;
+        are_ready := array_fill(true, ARRAY[cardinality(heads)]);
         sizes := ARRAY(
             SELECT (SELECT @extschema@._inbox_size(m.payload, m.message_key, m.headers)
                 FROM @extschema@.sequenced_message m WHERE m.id = h)
@@ -7502,6 +8215,7 @@ BEGIN
     CROSS JOIN LATERAL (
         SELECT h.id, h.size, true AS is_ready
         UNION ALL
+        -- The other READY messages, up to the first one that is leased or must be delivered alone.
         SELECT r.id, r.size, true FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 bool_or(o.leased_until > now OR o.leased_alone) OVER (
@@ -7510,6 +8224,7 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
         WHERE r.is_blocked IS NOT TRUE
         UNION ALL
+        -- The WAITING messages. Those that follow the head without a gap have its position in the column after.
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
@@ -7517,8 +8232,10 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
             LIMIT at_most) AS w
         -- The places of an arrival line may have gaps.
-        WHERE (w.after = h.position OR declared.ordering = 'arrival' AND w.position > h.position)
-          AND (     -- a forced message releases nothing
+        WHERE (w.after = h.position OR declared.ordering = 'arrival')
+          -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another
+          -- message is READY.
+          AND (
             SELECT coalesce(
                     l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
@@ -7593,7 +8310,7 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ARRAY(  -- see _inbox_run_end
             SELECT r.id FROM unnest(runs.messages[:fitting], runs.are_ready[:fitting], runs.are_ready[2:fitting])
                 AS r (id, is_ready, next_is_ready)
-            WHERE (r.is_ready OR r.next_is_ready) IS NOT FALSE));
+            WHERE r.is_ready OR coalesce(r.next_is_ready, true)));
         leased := leased || runs.messages[:fitting];
         EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
         wanted := at_most - cardinality(leased);
@@ -7647,59 +8364,6 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
--- Pausing a consumer. A pause takes no lock, so running handlers finish.
-
--- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT
-SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
-#variable_conflict use_variable
-DECLARE
-    consumer text COLLATE "default" := inbox_pause.consumer;
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = consumer) AND NOT EXISTS (
-        SELECT FROM @extschema@.sequenced_message m
-        WHERE m.message_type = consumer AND num_nulls(m.sequence_instance_id) = 1)
-    THEN
-        IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
-            RAISE WARNING USING
-                MESSAGE = format('consumer "%s" is not known', @extschema@._inbox_shorten(consumer)),
-                DETAIL = 'No sequence, stored message or recent claim has this consumer. It is paused anyway.',
-                HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
-        END IF;
-    END IF;
-    INSERT INTO @extschema@.inbox_paused_consumer VALUES (consumer) ON CONFLICT DO NOTHING;
-    RETURN FOUND;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_pause IS
-    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
-
--- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT
-SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
-#variable_conflict use_variable
-DECLARE
-    consumer text COLLATE "default" := inbox_resume.consumer;
-    now      timestamptz := clock_timestamp();
-    since    timestamptz;
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
-    INTO since;
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-    UPDATE @extschema@.sequence_instance i
-    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
-    WHERE i.id = ANY (ARRAY(
-        SELECT o.id FROM @extschema@.sequence_instance o
-        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
-        ORDER BY o.context_id FOR NO KEY UPDATE));
-    RETURN true;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
 -- Claiming messages, without regard to their order.
 
 -- Only if it creates the instance does it lock the declarations and the instance.
@@ -7799,7 +8463,7 @@ BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     -- The type decides where the claim lives.
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
-    IF @extschema@._inbox_has_line(declared) THEN
+    IF @extschema@._inbox_uses_lines(declared) THEN
         RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
@@ -7947,7 +8611,6 @@ DECLARE
         message_type, idempotence_id, position, message_key, headers);
     declared       @extschema@.sequence_type;
     verdict        record;
-    accepted       record;
 BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
@@ -7964,19 +8627,19 @@ BEGIN
     END IF;
 
     IF NOT @extschema@._inbox_has_positions(declared) THEN
-        position := NULL;
+        message.position := NULL;
     ELSIF @extschema@._inbox_is_position(position) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_position(declared.name, position);
     END IF;
     IF declared.ordering <> 'arrival' AND @extschema@._inbox_is_claimed(declared, message_type, idempotence_id) THEN
         decision := 'duplicate';     -- it needs no lock
     ELSE
-        verdict := @extschema@._inbox_admit(
-            declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        verdict := @extschema@._inbox_admit(declared, NULL, context_id, message, true, may_replace => true);
+        message := verdict.message;
         -- This level knows no pause. In an instance that has ended, its messages never wait, not even for a READY one.
         IF verdict.decision = 'buffered' AND @extschema@._inbox_was_cut_off(verdict.instance) THEN
             verdict.decision := 'rejected';
-            verdict.rejected_because := 'instance_ended';
+            message.rejected_because := 'instance_ended';
             verdict.reason := @extschema@._inbox_ended_reason(verdict.reason);
         END IF;
         decision := replace(verdict.decision, 'incoming', 'buffered');
@@ -7985,14 +8648,11 @@ BEGIN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
-        message.is_tombstone := false;     -- its content replaces that of an earlier failure
-        accepted := @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-            verdict.rejected_because, verdict.is_stored, true);
+        message_id := @extschema@._inbox_accept(
+            declared, verdict.instance, message, payload, verdict.decision, verdict.reason, will_process => true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
-        message_id := accepted.stored;
-        released := coalesce(accepted.released, @extschema@._inbox_stores(sequence_instance_id, 'READY'));
+        released := sequence_instance_id IS NOT NULL AND @extschema@._inbox_stores(sequence_instance_id, 'READY');
     END IF;
     decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
@@ -8072,7 +8732,7 @@ END $$;
 
 -- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it. Locks the record and
 -- takes the claim, under the caller's lock timeout.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(message_id bigint) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(stored bigint) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -8081,7 +8741,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
+    WHERE m.id = stored AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
@@ -8194,21 +8854,21 @@ SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO o
 #variable_conflict use_column
 DECLARE
     consumers text[] COLLATE "default" := inbox_next.consumers;
-    home      @extschema@.sequence_instance;
+    locked    @extschema@.sequence_instance;
     message   @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
     IF instance IS NULL THEN
         message := @extschema@._inbox_sweep(consumers);
-        SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
     ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')
         OR @extschema@._inbox_stores(instance, 'INCOMING')
     THEN
-        home := @extschema@._inbox_lock_instance(instance);
-        IF NOT home.name = ANY (consumers) THEN
+        locked := @extschema@._inbox_lock_instance(instance);
+        IF NOT locked.name = ANY (consumers) THEN
             RETURN;
         END IF;
-        message := @extschema@._inbox_hand_out_first(home);
+        message := @extschema@._inbox_hand_out_first(locked);
     END IF;
 
     IF message.id IS NOT NULL THEN
@@ -8216,9 +8876,9 @@ BEGIN
         PERFORM set_config(
             'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
         RETURN QUERY SELECT
-            message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
+            message.id, locked.id, locked.name, locked.context_id, message.message_type, message.idempotence_id,
             message.position, message.attempts, message.payload, message.message_key, message.headers,
-            message.created_at, @extschema@._inbox_stores(home.id, 'READY');
+            message.created_at, @extschema@._inbox_stores(locked.id, 'READY');
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_next IS
@@ -8264,7 +8924,7 @@ BEGIN
         message.last_error := error;
         message.errors := @extschema@._inbox_error_entry(error);
         message.next_attempt_at := clock_timestamp() + retry_after;
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known);
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, true, known);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
@@ -8307,7 +8967,7 @@ BEGIN
         SELECT i.* INTO instance FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
-        IF @extschema@._inbox_has_line(declared) THEN
+        IF @extschema@._inbox_uses_lines(declared) THEN
             PERFORM @extschema@._inbox_lock_old_instance(declared, instance.context_id, message_type, idempotence_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
@@ -8769,14 +9429,16 @@ END $$;
 -- under them, which is slower. So they are only noted where they are needed, and end with their claims.
 -- Access: operator.
 
--- Notes what a change of a declaration leaves behind. "known" is NULL for a new sequence, which may have been a plain
--- consumer, and "declared" is NULL if it is dropped. Expects the lock of declarations.
+-- Notes what a change of a declaration leaves behind. Expects the lock of declarations.
+--
+--     known      the old declaration. NULL for a new sequence, which may have been a plain consumer
+--     declared   the new one. NULL if the sequence is dropped
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(
     sequence text, known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_no_types boolean := @extschema@._inbox_is_untyped(declared) IS TRUE;
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared);
     gets_types   boolean := NOT has_no_types AND CASE
         WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
         WHEN @extschema@._inbox_has_claims(sequence, true) THEN true
@@ -8827,7 +9489,7 @@ BEGIN
     FOR former IN SELECT f.* FROM @extschema@.sequence_former_type f ORDER BY f.sequence_name, f.message_type LOOP
         declared := @extschema@._inbox_declaration(former.sequence_name);
         is_former := CASE
-            WHEN former.for_all_types THEN @extschema@._inbox_is_untyped(declared) IS NOT TRUE
+            WHEN former.for_all_types THEN NOT @extschema@._inbox_is_untyped(declared)
             ELSE @extschema@._inbox_sequence_of(former.message_type) IS NULL
         END;
         ended_at := CASE
@@ -10818,7 +11480,7 @@ BEGIN
         PERFORM @extschema@._inbox_insert_plain_claim(repeat(chr(1), 3) || stored.type, stored.key);
     END LOOP;
 END $$;
-$script$, '@extschema@', home),
+$script$, '@extschema@', target),
 replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP

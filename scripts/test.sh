@@ -17,6 +17,9 @@ console_crates=(sequential-inbox-console)
 service_crates=(kafka-consumer rabbitmq-consumer inbox-chaos sequential-inbox-bench)
 tool_tests=(install::tools:: through_pgbouncer)
 
+# The modules of tests/suite that are about the rules for messages, and not about their cost.
+rule_tests=(faults:: order:: streams:: stored::collations:: stored::ended:: stored::loss:: stored::retried::)
+
 # A test of the conformance suite runs in the part `services` unless one of these lists names it.
 inbox_cases=(rust_or_yours:: rules::)
 python_cases=(psycopg:: asyncio:: django:: sqlalchemy:: sqlalchemy_sync:: a_psycopg_worker)
@@ -80,6 +83,7 @@ check_sql() {
     suite "isolation tests" scripts/regress.sh isolation
     INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
+    check_general_path
     run "make inbox.sql has nothing to do" diff <(scripts/assemble.sh sql/standalone/installer.sql) client/inbox.sql
     run "released scripts and symbols" scripts/check/released.sh
     run "SQL in the documentation" scripts/check/docs-sql.sh
@@ -88,6 +92,16 @@ check_sql() {
         scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,recipes}.md
     run "reference and metrics" scripts/check/docs-reference.sh
     run "links" scripts/check/docs-links.sh
+}
+
+# The rules must hold without the ordinary path of sql/protocol/ordinary.sql.
+check_general_path() {
+    local general=$target/general-path.sql
+    cat client/inbox.sql tests/support/general_path.sql >"$general"
+    INBOX_SQL=$general suite "SQL tests of the general path" scripts/regress.sh regress
+    INBOX_SQL=$general suite "isolation tests of the general path" scripts/regress.sh isolation
+    GENERAL_PATH=1 suite "Rust tests of the general path" \
+        cargo test "${other_crates[@]}" --test suite -- "${rule_tests[@]}"
 }
 
 # check_package NAME: one of sdk/.

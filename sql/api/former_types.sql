@@ -2,14 +2,16 @@
 -- under them, which is slower. So they are only noted where they are needed, and end with their claims.
 -- Access: operator.
 
--- Notes what a change of a declaration leaves behind. "known" is NULL for a new sequence, which may have been a plain
--- consumer, and "declared" is NULL if it is dropped. Expects the lock of declarations.
+-- Notes what a change of a declaration leaves behind. Expects the lock of declarations.
+--
+--     known      the old declaration. NULL for a new sequence, which may have been a plain consumer
+--     declared   the new one. NULL if the sequence is dropped
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(
     sequence text, known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_no_types boolean := @extschema@._inbox_is_untyped(declared) IS TRUE;
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared);
     gets_types   boolean := NOT has_no_types AND CASE
         WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
         WHEN @extschema@._inbox_has_claims(sequence, true) THEN true
@@ -60,7 +62,7 @@ BEGIN
     FOR former IN SELECT f.* FROM @extschema@.sequence_former_type f ORDER BY f.sequence_name, f.message_type LOOP
         declared := @extschema@._inbox_declaration(former.sequence_name);
         is_former := CASE
-            WHEN former.for_all_types THEN @extschema@._inbox_is_untyped(declared) IS NOT TRUE
+            WHEN former.for_all_types THEN NOT @extschema@._inbox_is_untyped(declared)
             ELSE @extschema@._inbox_sequence_of(former.message_type) IS NULL
         END;
         ended_at := CASE

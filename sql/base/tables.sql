@@ -29,6 +29,7 @@
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * A value has one name in all internal functions; sql/README.md lists them. A header explains the others.
 --   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
 --     A public function therefore declares them again with the default collation, or names that in each call.
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to

@@ -50,7 +50,9 @@ BEGIN
 END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
--- transaction inserts or deletes the same claim. "failures" becomes its attempts. Takes the gate.
+-- transaction inserts or deletes the same claim. Takes the gate.
+--
+--     failures   the value for its column attempts
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text, failures integer DEFAULT NULL)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -176,7 +178,9 @@ END $$;
 
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
--- them since. "failures" has the attempts of each. Expects the gate.
+-- them since. Expects the gate.
+--
+--     failures   for each claim, the value for its column attempts
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[], failures integer[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -259,7 +263,10 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of a plain consumer. Returns its attempts as "failures". Takes the gate, and locks the claim.
+-- Deletes the claim of a plain consumer. Takes the gate, and locks the claim.
+--
+--     even_processed   whether it also deletes a claim that has a time of processing
+--     failures         the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
     type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$

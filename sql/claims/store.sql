@@ -13,8 +13,7 @@
 -- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
 -- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
 --
--- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
--- name.
+-- For a plain consumer, the declaration and the instance are NULL, and its name stands in for the message type.
 
 -- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
@@ -82,9 +81,9 @@ BEGIN
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
--- Whether a message is claimed under one of these claim names. Takes the gate, and the claims under the names of
--- streams.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
+-- Makes sure that a message has no claim under any of these names, and returns false if it has one. Until this
+-- transaction ends, other deliveries under the name of a stream wait for it. Takes the gate, and those claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reserve_names(claim_names text[], key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -93,19 +92,19 @@ BEGIN
         IF @extschema@._inbox_is_stream_name(name)
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
-            RETURN true;
+            RETURN false;
         ELSIF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
-            RETURN true;
+            RETURN false;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
-            RETURN true;
+            RETURN false;
         END IF;
         -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
         -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
         -- needs to take both names.
         PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
     END LOOP;
-    RETURN false;
+    RETURN true;
 END $$;
 
 -- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
@@ -153,9 +152,12 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
--- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
--- back). Expects the declarations to be locked, and takes the gate.
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. Expects the
+-- declarations to be locked, and takes the gate.
+--
+--     purpose   'processed'   the message runs now
+--               'stored'      the caller writes a record
+--               'claimed'     inbox_claim() has made it, so inbox_fail() must be able to give it back
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -165,9 +167,39 @@ SELECT CASE
         ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
--- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
--- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
--- message "is_unfinished". Expects the instance to be locked, and locks the claim.
+-- Does the same with fewer statements, for a message of a stream that runs now, at READ COMMITTED. Takes the gate.
+--
+--     may_be_plain   whether a claim of the plain consumer with the name of the type also makes it a duplicate. Such a
+--                    delivery takes both names, so it has either committed by now, or will wait for this claim
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_stream_claim(type text, key text, may_be_plain boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_stream_name(type);
+    others    record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        RETURN false;
+    END IF;
+    SELECT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key) AS in_table,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.place < 3 AND c.consumer = type AND c.message_id = key) AS in_ring,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) AS may_be_packed
+    INTO others;
+    IF others.in_table OR others.in_ring OR others.may_be_packed AND @extschema@._inbox_is_packed(type, key) THEN
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Gives a claim back, unless its message is processed or belongs to another instance. Expects the instance to be
+-- locked, and locks the claim.
+--
+--     is_unfinished   whether the caller knows that neither is so. The ring cannot tell for a stream, so otherwise such
+--                     a claim stays
+--     failures        the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -215,10 +247,10 @@ BEGIN
     END IF;
     PERFORM @extschema@._inbox_enter_ring();
     claimed := ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
           AND (SELECT true FROM @extschema@._inbox_plain_claim c
-              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.key LIMIT 1));
     IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
@@ -243,10 +275,10 @@ DECLARE
     annotated     jsonb;
 BEGIN
     FOREACH key IN ARRAY ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE (
             SELECT true FROM @extschema@._inbox_plain_claim c
-            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.key) IS NULL)
     LOOP
         annotated := @extschema@._inbox_ring_attributes(ring_name, key);
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
@@ -281,8 +313,11 @@ BEGIN
     END IF;
 END $$;
 
--- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
--- never packed. Expects the instance or the record to be locked, and locks the claim.
+-- Marks the claim of a stored message as processed. Expects the instance or the record to be locked, and locks the
+-- claim.
+--
+--     stored_since   when the record was created
+--     with_time      whether a claim in the ring gets the time of processing. Such a claim is never packed
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
     declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
@@ -320,8 +355,8 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would have more
--- than "max_bytes". Takes the gate, and locks the claim.
+-- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would exceed
+-- the given size. Takes the gate, and locks the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(
     type text, key text, is_plain boolean, new_attributes jsonb, max_bytes integer)
 RETURNS boolean
@@ -387,7 +422,9 @@ BEGIN
     RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
 END $$;
 
--- Whether the ring has claims of this name. A packed claim does not tell its name, so "or_packed" counts each of them.
+-- Whether the ring has claims of this name.
+--
+--     or_packed   whether any packed claim counts, too. Such a claim does not tell its name
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,4 +1,5 @@
--- The claim store for many claims at once. store.sql says where a claim lives.
+-- The claim store for many claims at once. store.sql says where a claim lives. As in ordering/batch.sql, the parameter
+-- ns selects messages from the parallel arrays of a batch.
 
 -- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
 -- ones. Takes the gate.
@@ -6,7 +7,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys t
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN @extschema@._inbox_insert_plain_claims(
-        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+        consumer, ARRAY(SELECT DISTINCT key COLLATE "C" FROM unnest(keys) AS key ORDER BY 1));
 END $$;
 
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
@@ -15,17 +16,17 @@ RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
             SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
             ORDER BY c.idempotence_id LIMIT 1) AND (
             SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
-            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.id AND k.id ORDER BY c.idempotence_id LIMIT 1));
+            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.key AND k.key
+            ORDER BY c.idempotence_id LIMIT 1));
 END $$;
 
--- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR
--- over a query: its cursor would get flat copies of the arrays, in which each subscript walks through all elements
--- before it.
+-- Returns the types of the selected messages, sorted. Callers loop over this array, and not with FOR over a query: its
+-- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -35,30 +36,29 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It
--- keeps the gate of the ring, so a claim that it does not find can only appear under the unique key that
--- _inbox_insert_claims() uses.
+-- Returns for the selected messages whether they have a committed claim, and NULL for the others. It keeps the gate of
+-- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
     declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed boolean[] := array_fill(
+    claimed   boolean[] := array_fill(
         CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
-    type    text;
-    ids     text[];
-    known   text[];
-    lookup  jsonb;
-    i       integer;
+    type      text;
+    some_keys text[];
+    known     text[];
+    lookup    jsonb;
+    i         integer;
 BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
     FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        known := @extschema@._inbox_find_in_table(declared, type, ids);
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
+        known := @extschema@._inbox_find_in_table(declared, type, some_keys);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
-            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids);
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), some_keys);
         END IF;
         CONTINUE WHEN known = '{}';
         lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
@@ -69,30 +69,30 @@ BEGIN
     RETURN claimed;
 END $$;
 
--- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
+-- Whether one of the selected messages may be claimed or stored under one of these claim names.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[])
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    name text;
-    ids  text[];
+    name      text;
+    some_keys text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
-        PERFORM FROM unnest(ids) AS k (id)
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
+        PERFORM FROM unnest(some_keys) AS k (key)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c
-                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.key),
             (SELECT true FROM @extschema@.sequenced_message m
-                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
+                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.key LIMIT 1));
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, some_keys) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
     RETURN false;
 END $$;
 
--- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
+-- Does _inbox_insert_claim() for the selected messages, which _inbox_are_claimed() has not found, sorted by key. Those
 -- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since. Expects
 -- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
@@ -100,19 +100,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now      timestamptz := clock_timestamp();
-    in_ring  boolean := declared.name IS NULL
+    now       timestamptz := clock_timestamp();
+    in_ring   boolean := declared.name IS NULL
         OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type     text;
-    ids      text[];
-    failures integer[];
+    type      text;
+    some_keys text[];
+    failures  integer[];
 BEGIN
     FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
-        SELECT array_agg(c.key), array_agg(c.attempts) INTO ids, failures
+        SELECT array_agg(c.key), array_agg(c.attempts) INTO some_keys, failures
         FROM (
             SELECT keys[p.n] COLLATE "C", CASE WHEN declared.name IS NOT NULL AND p.state <> 'PROCESSED' THEN 0 END
             FROM unnest(ns, states) AS p (n, state) WHERE types[p.n] = type ORDER BY 1) AS c (key, attempts);
-        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids, failures);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), some_keys, failures);
     END LOOP;
     IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (

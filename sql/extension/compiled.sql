@@ -42,7 +42,7 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
 RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
 
--- Makes COMMIT fail until inbox_done(), if a message "is_taken". Returns its argument.
+-- Makes COMMIT fail until inbox_done(), if its argument says that a message was taken. Returns that argument.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
 LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_guard_commit_6_wrapper';
 

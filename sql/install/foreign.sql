@@ -2,7 +2,7 @@
 -- superuser who moves an inbox to the extension cannot trust it.
 DO $$
 DECLARE
-    home      regclass := to_regclass('@extschema@.sequenced_message');
+    messages  regclass := to_regclass('@extschema@.sequenced_message');
     -- NULL if the inbox was an extension until now, which has all objects.
     installed integer[] := string_to_array(substring(
         pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
@@ -14,12 +14,12 @@ BEGIN
         AS s (catalog oid, id oid, column_name name) ON (s.catalog, s.id) = (o.catalog, o.id) AND s.column_name IS NULL
     CROSS JOIN obj_description(o.id, o.catalog::regclass::name) AS comment
     WHERE o.edition <> 'extension' AND CASE
-        WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = home AND a.attname = 'idempotence_id')
+        WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = messages AND a.attname = 'idempotence_id')
             THEN true     -- there is no inbox yet
         WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
         -- Internal objects have this comment, unless the inbox was restored without any.
         WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
-            THEN comment IS DISTINCT FROM 'internal' AND obj_description(home, 'pg_class') IS NOT NULL
+            THEN comment IS DISTINCT FROM 'internal' AND obj_description(messages, 'pg_class') IS NOT NULL
         -- The version that has added each public object.
         ELSE installed < CASE
             WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'

@@ -94,7 +94,7 @@ BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     -- The type decides where the claim lives.
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
-    IF @extschema@._inbox_has_line(declared) THEN
+    IF @extschema@._inbox_uses_lines(declared) THEN
         RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);

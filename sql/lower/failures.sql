@@ -39,7 +39,7 @@ BEGIN
         message.last_error := error;
         message.errors := @extschema@._inbox_error_entry(error);
         message.next_attempt_at := clock_timestamp() + retry_after;
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known);
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, true, known);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
@@ -81,7 +81,7 @@ BEGIN
         SELECT i.* INTO instance FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
-        IF @extschema@._inbox_has_line(declared) THEN
+        IF @extschema@._inbox_uses_lines(declared) THEN
             PERFORM @extschema@._inbox_lock_old_instance(declared, instance.context_id, message_type, idempotence_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));

@@ -31,7 +31,7 @@ END $$;
 
 -- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it. Locks the record and
 -- takes the claim, under the caller's lock timeout.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(message_id bigint) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(stored bigint) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -40,7 +40,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
+    WHERE m.id = stored AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
@@ -152,21 +152,21 @@ LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off AS $$
 #variable_conflict use_column
 DECLARE
     consumers text[] COLLATE "default" := inbox_next.consumers;
-    home      @extschema@.sequence_instance;
+    locked    @extschema@.sequence_instance;
     message   @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
     IF instance IS NULL THEN
         message := @extschema@._inbox_sweep(consumers);
-        SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
     ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')
         OR @extschema@._inbox_stores(instance, 'INCOMING')
     THEN
-        home := @extschema@._inbox_lock_instance(instance);
-        IF NOT home.name = ANY (consumers) THEN
+        locked := @extschema@._inbox_lock_instance(instance);
+        IF NOT locked.name = ANY (consumers) THEN
             RETURN;
         END IF;
-        message := @extschema@._inbox_hand_out_first(home);
+        message := @extschema@._inbox_hand_out_first(locked);
     END IF;
 
     IF message.id IS NOT NULL THEN
@@ -174,9 +174,9 @@ BEGIN
         PERFORM set_config(
             'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
         RETURN QUERY SELECT
-            message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
+            message.id, locked.id, locked.name, locked.context_id, message.message_type, message.idempotence_id,
             message.position, message.attempts, message.payload, message.message_key, message.headers,
-            message.created_at, @extschema@._inbox_stores(home.id, 'READY');
+            message.created_at, @extschema@._inbox_stores(locked.id, 'READY');
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_next IS

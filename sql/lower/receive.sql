@@ -70,7 +70,6 @@ DECLARE
         message_type, idempotence_id, position, message_key, headers);
     declared       @extschema@.sequence_type;
     verdict        record;
-    accepted       record;
 BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
@@ -87,19 +86,19 @@ BEGIN
     END IF;
 
     IF NOT @extschema@._inbox_has_positions(declared) THEN
-        position := NULL;
+        message.position := NULL;
     ELSIF @extschema@._inbox_is_position(position) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_position(declared.name, position);
     END IF;
     IF declared.ordering <> 'arrival' AND @extschema@._inbox_is_claimed(declared, message_type, idempotence_id) THEN
         decision := 'duplicate';     -- it needs no lock
     ELSE
-        verdict := @extschema@._inbox_admit(
-            declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        verdict := @extschema@._inbox_admit(declared, NULL, context_id, message, true, may_replace => true);
+        message := verdict.message;
         -- This level knows no pause. In an instance that has ended, its messages never wait, not even for a READY one.
         IF verdict.decision = 'buffered' AND @extschema@._inbox_was_cut_off(verdict.instance) THEN
             verdict.decision := 'rejected';
-            verdict.rejected_because := 'instance_ended';
+            message.rejected_because := 'instance_ended';
             verdict.reason := @extschema@._inbox_ended_reason(verdict.reason);
         END IF;
         decision := replace(verdict.decision, 'incoming', 'buffered');
@@ -108,14 +107,11 @@ BEGIN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
-        message.is_tombstone := false;     -- its content replaces that of an earlier failure
-        accepted := @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-            verdict.rejected_because, verdict.is_stored, true);
+        message_id := @extschema@._inbox_accept(
+            declared, verdict.instance, message, payload, verdict.decision, verdict.reason, will_process => true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
-        message_id := accepted.stored;
-        released := coalesce(accepted.released, @extschema@._inbox_stores(sequence_instance_id, 'READY'));
+        released := sequence_instance_id IS NOT NULL AND @extschema@._inbox_stores(sequence_instance_id, 'READY');
     END IF;
     decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;

@@ -2,7 +2,7 @@
 -- next, before any service uses the inbox again.
 DO $$
 DECLARE
-    home     regnamespace := (SELECT e.extnamespace FROM pg_extension e WHERE e.extname = 'sequential_inbox');
+    target   regnamespace := (SELECT e.extnamespace FROM pg_extension e WHERE e.extname = 'sequential_inbox');
     old_path text := current_setting('search_path');
     object   record;
     leftover text[];
@@ -12,9 +12,10 @@ BEGIN
     ALTER EXTENSION sequential_inbox UPDATE;     -- older versions do not list their objects
     -- Parameters of the server do not apply any more.
     EXECUTE format(
-        'UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_lasting_parameter(s.name), s.value)', home);
+        'UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_lasting_parameter(s.name), s.value)',
+        target);
     EXECUTE format($q$SELECT array_agg(o.kind || ' IF EXISTS ' || o.identity) FROM %s._inbox_objects() o
-        WHERE o.edition = 'extension'$q$, home)
+        WHERE o.edition = 'extension'$q$, target)
     INTO leftover;
     FOR object IN
         SELECT i.type, i.identity

@@ -1,106 +1,171 @@
 -- The admission of a new message with a context: its locks, its claim, and the decision of its ordering.
+-- _inbox_insert_claim() explains the purpose of a claim.
 
--- Does _inbox_arrival_claim() for a message that may replace its own failure, for which it needs the lock of that
--- line. Locks of instances come before claims: if a failure has started a line while this waited for the claim, the
--- inner block gives the claim back, and this begins again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
-    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text,
-    purpose text)
-RETURNS record
+-- Claims a message of an arrival stream. Then looks for a line again, because the claim may have waited:
+--
+--     1. A finds no line, and so locks nothing.
+--     2. B records a failure in the same context, which starts a line, and commits.
+--     3. A gets the claim. Without the second look, it would overtake that failure.
+--
+-- A cannot wait for that line, because whoever has locked it may be waiting for A's claim.
+--
+--     instance     the line that the caller has locked, or NULL. Afterwards, the line that the message must join
+--     is_claimed   false for a duplicate
+--     is_busy      whether another transaction has locked that line
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    line record;
+    lock record;
 BEGIN
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+    is_busy := false;
+    IF is_claimed AND instance.id IS NULL AND @extschema@._inbox_has_line(declared, context) THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        instance := lock.instance;
+        is_busy := lock.is_busy;
+    END IF;
+END $$;
+
+-- Does the same for a message that may replace its own failure. That needs the lock of the line, so this does wait for
+-- one that has appeared: the inner block gives the claim back first, and the loop begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    is_busy := false;
     LOOP
         PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
-            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key, purpose);
-            EXIT WHEN line.new_line IS NOT TRUE;
+            IF instance.id IS NULL THEN
+                instance := @extschema@._inbox_lock_line(declared, context);
+            END IF;
+            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT @extschema@._inbox_has_line(declared, context);
             RAISE SQLSTATE 'IB001';
         EXCEPTION
             WHEN SQLSTATE 'IB001' THEN NULL;
         END;
     END LOOP;
-    RETURN line;
 END $$;
 
--- Locks the context of a message, unless the caller passes its locked "instance", takes the claim, and decides. Returns
--- what _inbox_decide() returns, or the decision duplicate, or incoming if the message can only get its place later.
--- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
--- "is_stored" says whether the message may have a record, and afterwards whether it has one.
+-- Does _inbox_admit() for an arrival stream. It claims first, because most contexts have no instance to decide in.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_then_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    claim   record;
+    settled @extschema@.sequence_instance;
+    verdict record;
+BEGIN
+    IF may_replace THEN
+        claim := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
+    ELSE
+        claim := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
+    END IF;
+    IF NOT claim.is_claimed THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := claim.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    IF instance.id IS NULL THEN     -- nothing is in line
+        decision := 'process';
+        RETURN;
+    END IF;
+
+    -- The INCOMING messages get their places first. If they cannot, it becomes one of them.
+    settled := CASE
+        WHEN claim.is_busy THEN NULL
+        WHEN message.sequence_instance_id IS NULL THEN @extschema@._inbox_settle_few(declared, instance)
+        ELSE @extschema@._inbox_settle(declared, instance)
+    END;
+    IF settled.id IS NULL THEN
+        decision := 'incoming';
+        reason := 'waits for an earlier message of its context';
+        RETURN;
+    ELSIF message.sequence_instance_id = instance.id THEN     -- it takes the place of its failure
+        message.position := (@extschema@._inbox_find_message(type, key, false)).position;
+    END IF;
+    verdict := @extschema@._inbox_decide(declared, settled, type, key, message.position);
+    instance := verdict.instance;
+    message.position := verdict.place;
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Does _inbox_admit() for the other orderings. They decide first, because their claims record whether a message runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide_then_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    verdict record;
+BEGIN
+    IF may_replace AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
+    END IF;
+    instance := CASE
+        WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
+        ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
+    END;
+    verdict := @extschema@._inbox_decide(declared, instance, type, key, message.position);
+    IF NOT @extschema@._inbox_insert_claim(
+        declared, type, key, instance.id, CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
+    THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := verdict.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Claims a new message and decides on it. _inbox_accept() carries out the results.
+--
+--     instance       the locked instance of the context. With NULL, this locks it, but for an arrival stream only if
+--                    the message may have a record. Afterwards, NULL means that an arrival context has no line
+--     message        afterwards also has its place, why it is rejected, and the instance of an earlier failure
+--     will_process   whether the caller runs it as soon as it may. Its claim is then marked as processed right away
+--     may_replace    whether it may have a record
+--     decision       that of _inbox_decide(), 'duplicate', or 'incoming' if it can only get its place later
+--     reason         why it cannot run
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    INOUT place bigint, will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text,
-    OUT rejected_because text)
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, will_process boolean, may_replace boolean, OUT decision text,
+    OUT reason text)
 LANGUAGE plpgsql AS $$
 DECLARE
     purpose text := CASE WHEN will_process THEN 'processed' ELSE 'stored' END;
-    line    record;
-    lock    record;
-    known   @extschema@.sequenced_message;
     verdict record;
 BEGIN
-    decision := 'duplicate';
-    IF declared.ordering <> 'arrival' THEN
-        IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
-        END IF;
-        instance := CASE
-            WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
-            ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
-        END;
-        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
-        IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance.id,
-            CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
-        THEN
-            RETURN;
-        END IF;
-        is_stored := @extschema@._inbox_is_stored(type, key);
+    IF declared.ordering = 'arrival' THEN
+        verdict := @extschema@._inbox_claim_then_decide(declared, instance, context, message, purpose, may_replace);
     ELSE
-        IF is_stored THEN
-            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
-        ELSE
-            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
-        END IF;
-        IF NOT line.is_claimed THEN
-            RETURN;
-        END IF;
-        is_stored := line.is_stored;
-        IF (line.instance).id IS NULL AND line.new_line IS NOT TRUE THEN     -- nothing is in line
-            decision := 'process';
-            RETURN;
-        END IF;
-        instance := line.instance;
-        decision := 'incoming';
-        reason := 'waits for an earlier message of its context';
-        IF line.new_line THEN     -- whoever has locked it may be waiting for this claim
-            lock := @extschema@._inbox_try_lock_context(declared, context);
-            instance := lock.instance;
-            IF lock.is_busy THEN
-                RETURN;
-            END IF;
-        END IF;
-        IF is_stored THEN
-            instance := @extschema@._inbox_settle(declared, instance);
-            known := @extschema@._inbox_find_message(type, key, false);
-            place := CASE WHEN known.sequence_instance_id = instance.id THEN known.position END;
-        ELSE
-            line.instance := @extschema@._inbox_settle_few(declared, instance);
-            IF (line.instance).id IS NULL THEN
-                RETURN;
-            END IF;
-            instance := line.instance;
-        END IF;
-        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
+        verdict := @extschema@._inbox_decide_then_claim(declared, instance, context, message, purpose, may_replace);
     END IF;
     instance := verdict.instance;
-    place := verdict.place;
+    message := verdict.message;
     decision := verdict.decision;
     reason := verdict.reason;
-    rejected_because := verdict.rejected_because;
 END $$;
 
--- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
+-- Returns what is known about a duplicate. Raises an error if its position shows that it is a different message.
+--
+--     instance   the instance that has received it, or else that of the context
+--     stored     the id of its record, if it has one
+--     reason     says so if it was first received elsewhere
+--     released   whether that instance has a READY message
 CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)

@@ -1,10 +1,13 @@
 -- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
 --
--- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
--- open instance, so a message that need not wait writes nothing but its claim.
+-- The stored messages of a context form a line, and the column position has the place in it. Only a context with a
+-- line has an open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
--- others. With on_failure => 'skip', dead letters do not.
+-- Finds the first message that holds back others. With on_failure => 'skip', dead letters do not.
+--
+--     id           the id of its record
+--     place        its place, or NULL if there is no such message
+--     releasable   the same id in an array if the message is WAITING, and otherwise NULL
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
     declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
@@ -36,7 +39,10 @@ BEGIN
         WHERE l.id = instance);
 END $$;
 
--- Returns the messages that are in line directly ahead of a place and directly behind it. Dead letters do not count.
+-- Finds the messages next to a place in a line. Dead letters do not count.
+--
+--     ahead    the record directly before it, or NULL
+--     behind   the record directly after it, or NULL
 CREATE OR REPLACE FUNCTION @extschema@._inbox_neighbours(line bigint, place bigint, OUT ahead bigint, OUT behind bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -115,32 +121,35 @@ BEGIN
     RETURN (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.id = dead.id);
 END $$;
 
--- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
--- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line". For
--- "purpose", see _inbox_insert_claim().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    purpose text, OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
+-- Whether a context has a line that a new message must join. A closed instance can have one, too:
+--
+--     1. A handler takes the last message of a line, and closes the instance.
+--     2. A put finds the instance locked, stores an INCOMING message, and commits.
+--     3. The handler commits without having seen it. Now only that message shows that others must wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type, context text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
-        UPDATE @extschema@.sequence_instance i SET state = i.state
-        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
-            SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
-        RETURNING i.* INTO instance;
-    ELSIF instance.id IS NULL THEN
+    RETURN (
+        SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+        WHERE l.name = declared.name AND l.context_id = context) IS TRUE;
+END $$;
+
+-- Locks and returns the instance of a context that has a line. Otherwise, returns NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
-        instance := @extschema@._inbox_lock_context(declared, context);
+        RETURN @extschema@._inbox_lock_context(declared, context);
     END IF;
-    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
-    IF is_claimed THEN
-        SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
-            WHERE m.message_type = type AND m.idempotence_id = key),
-            instance.id IS NULL AND (
-                SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
-                WHERE l.name = declared.name AND l.context_id = context)
-        INTO is_stored, new_line;
-    END IF;
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
+        SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
+    RETURNING i.* INTO instance;
+    RETURN instance;
 END $$;
 
 -- An instance is complete when its line is empty.

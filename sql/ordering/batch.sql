@@ -1,8 +1,9 @@
 -- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
 -- others to the code for single messages, and has the same result as that would have.
 --
--- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup
--- is a scalar subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
+-- A batch is a set of parallel arrays, one for each field of its messages. The parameter ns has the subscripts of the
+-- messages that a step may take: the selected ones. Every lookup is a scalar subquery or has a LIMIT, so that Postgres
+-- cannot turn it into a join that reads a whole table.
 
 -- Returns the instance of each context, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
@@ -14,7 +15,7 @@ BEGIN
 END $$;
 
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
--- the new messages "ns" need. Returns the instance of each message, or NULL.
+-- the selected messages need. Returns the instance of each message, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
     declared @extschema@.sequence_type, contexts text[], ns integer[])
 RETURNS bigint[]
@@ -62,8 +63,12 @@ BEGIN
     RETURN instances;
 END $$;
 
--- Updates each instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
--- message that was processed in it. A line that is not complete is open afterwards. Expects them to be locked.
+-- Updates each instance once: for the reason, see _inbox_lock_instance(). A line that is not complete is open
+-- afterwards. Expects them to be locked.
+--
+--     touched    all instances in which the batch has processed or stored a message
+--     passed     an instance once for each message that was processed in it
+--     complete   the instances to close
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
     declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
 RETURNS void
@@ -87,9 +92,11 @@ BEGIN
     END IF;
 END $$;
 
--- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
--- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases". Expects
--- the gate, and the instances to be locked.
+-- Claims the selected new messages, all or none. Returns false if another transaction has claimed or stored one of them
+-- since the caller looked, or has started a line for it. Expects the gate, and the instances to be locked.
+--
+--     aliases   the other claim names of the messages. It also returns false if one may be known under them
+--     states    for each selected message, its state in the plan
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
     ns integer[], states text[])
@@ -115,9 +122,14 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts whose messages "ns" are a run: the only READY message, and the waiting ones that follow it. With
--- position ordering, they must have the next positions. Returns those messages and their records, the "successors"
--- that they release with their instances, and the lines that they leave "complete".
+-- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
+-- With position ordering, they must have the next positions.
+--
+--     ns           afterwards only has the messages of those contexts
+--     records      the ids of their records
+--     successors   the records that the runs release
+--     released     the instance of each of those
+--     complete     the lines that the runs leave empty
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
@@ -125,11 +137,15 @@ LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
         SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
+            -- Only an arrival line has no next position. It is complete if no record follows the run.
             i.next_position IS NULL AND cardinality(line.ids) = c.length AND NOT i.has_incoming AS is_complete,
+            -- The record that follows is released, unless there is a gap before its position.
             CASE WHEN (line.places[c.length + 1] - c.length <> i.next_position) IS NOT TRUE
                 THEN line.ids[c.length + 1]
             END AS successor
+        -- c: the selected messages of each context, in the order of the batch.
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
+        -- i: its instance, if that is open and has no retry, dead letter, skipped or forced message in the way.
         CROSS JOIN LATERAL (
             SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
             WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND CASE
@@ -137,13 +153,15 @@ BEGIN
                 ELSE greatest(0, l.last_failed, l.last_skipped) < l.next_position
             END) IS TRUE
             LIMIT 1) AS i
+        -- line: the front of the line, with one record more than the batch has messages. A second READY one is read
+        -- only to notice it.
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
                 WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
                 count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
-                    FROM @extschema@.sequenced_message o
+                 FROM @extschema@.sequenced_message o
                  WHERE o.sequence_instance_id = c.instance AND o.state = 'READY' LIMIT 2)
                 UNION ALL
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id,
@@ -151,8 +169,10 @@ BEGIN
                  FROM @extschema@.sequenced_message o
                  WHERE o.sequence_instance_id = c.instance AND o.state = 'WAITING' LIMIT c.length)
                 ORDER BY rank) AS m) AS line
+        -- The records are the selected messages, in their order. Only the first is READY, and it has a place. No
+        -- WAITING one can be ahead of it: with no failure in the way, that would have been released, too.
         WHERE line.matches = c.length AND line.ready = 1 AND line.places[1] > 0
-          AND (line.places[2] <= line.places[1]) IS NOT TRUE
+          -- Positions begin with the next one, and have no gap.
           AND (i.next_position IS NULL
               OR line.places[1] = i.next_position AND line.places[c.length] - c.length = i.next_position - 1))
     SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o),

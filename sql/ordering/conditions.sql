@@ -1,7 +1,9 @@
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number
--- makes little difference, which it would with an array.
+-- Evaluates a release condition.
+--
+--     passed   an object whose keys are the message types that do not block any more. Their number makes little
+--              difference, which it would with an array
 CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -195,10 +197,11 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
         SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
-        FROM (
+        FROM (     -- the messages of each instance, and where each type first occurs among them
             SELECT array_agg(s ORDER BY s) AS ns, instances[s] AS instance,
                 jsonb_object_agg(types[s], s ORDER BY s DESC) AS first_of_type     -- of equal keys, the last counts
             FROM unnest(ns) AS s WHERE instances[s] IS NOT NULL GROUP BY 2) AS c
+        -- The state of each message, from how many of its predecessors have passed. NULL leaves the context out.
         CROSS JOIN LATERAL (
             SELECT l.state, ARRAY(
                 SELECT (
@@ -230,8 +233,8 @@ BEGIN
         WHERE array_position(plan.states, NULL) IS NULL;
 END $$;
 
--- Finds the contexts whose messages "ns" are their first READY ones, and release none that would run before the last
--- of them. Returns those messages and their records.
+-- Finds the contexts whose selected messages are their first READY ones, and release none that would run before the
+-- last of them. Narrows the selection to those messages, and returns the ids of their records in the same order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_runs(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[])
@@ -239,6 +242,7 @@ LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(u.n), array_agg(u.id) INTO ns, records
     FROM @extschema@._inbox_by_instance(instances, ns) AS c
+    -- As many READY records as the batch has messages, and how many of them are those messages, in their order.
     CROSS JOIN LATERAL (
         SELECT array_agg(m.id ORDER BY m.rank) AS ids, max(m.arrival) AS last, array_agg(DISTINCT m.type) AS types,
             count(*) FILTER (WHERE m.key = keys[c.ns[m.rank]] AND m.type = types[c.ns[m.rank]]) AS matches
@@ -248,6 +252,8 @@ BEGIN
             FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = c.instance AND o.state = 'READY'
             LIMIT cardinality(c.ns)) AS m) AS line
     CROSS JOIN unnest(c.ns, line.ids) AS u (n, id)
+    -- Nothing can come between them: no retry, and no WAITING message that has arrived earlier. Such a one does no harm
+    -- if all their types have passed already, because then they release nothing.
     WHERE line.matches = cardinality(c.ns) AND (
         SELECT NOT l.has_retry AND (
             (SELECT coalesce(w.arrival_id, w.id) < line.last FROM @extschema@.sequenced_message w

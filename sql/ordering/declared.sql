@@ -1,4 +1,4 @@
--- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
+-- Reading declarations. A public function reads its declaration once, and passes it on.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -38,7 +38,7 @@ END $$;
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
-SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
+SELECT (declared).name IS NOT NULL AND @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
     AND jsonb_array_length((declared).messages) <= 1
     AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 

@@ -1,10 +1,10 @@
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering IS NOT DISTINCT FROM 'position' $$;
 
 -- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_uses_lines(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
@@ -40,8 +40,13 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ended_reason(wait text) RETURNS text
 LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the message ' || wait;
 
--- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
--- goes to the end of the line. Expects the instance to be locked.
+-- Decides whether a message may run. Expects the instance to be locked.
+--
+--     instance           afterwards has the position at which the context starts, which is not saved yet
+--     place              with arrival ordering, NULL becomes the end of the line
+--     decision           'process', 'buffered' or 'rejected'
+--     reason             why it cannot run
+--     rejected_because   the value for that column of its record
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
     INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
@@ -85,7 +90,9 @@ BEGIN
     END IF;
 END $$;
 
--- Where a failure stands. "known" is the record that the message already has.
+-- Returns where a failure stands, and why its sequence rejects it, if it does. Opens a line that it holds up.
+--
+--     known   the record that the message already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -191,6 +198,9 @@ END $$;
 
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
+--
+--     processed     the position that was just processed, if any
+--     may_release   false if the caller knows that no message waits for this one
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL,
     may_release boolean DEFAULT true)
@@ -260,8 +270,14 @@ BEGIN
     WHERE i.id = instance;
 END $$;
 
--- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
--- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
+-- Finds the new messages of a batch that are simple cases. An ordering is free to plan none.
+--
+--     fresh          the subscripts of the new messages
+--     will_process   whether the caller runs those that may run
+--     may_store      whether the plan may have messages that must be stored
+--     ns             the subscripts of the planned messages
+--     states         for each of them: PROCESSED, READY or WAITING
+--     places         for each of them, its place
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
     will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])

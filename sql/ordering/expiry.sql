@@ -41,7 +41,11 @@ BEGIN
 END $$;
 
 -- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
--- retention. Without a list, returns any of them.
+-- retention. Without a list, returns any of them. The list keeps the second look to the instances that are locked:
+--
+--     1. Housekeeping finds removable instances, and locks those that it can.
+--     2. A consumer has one of the others, and is storing a message in it.
+--     3. Without the list, the DELETE would wait for the consumer, and then delete its new message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -137,8 +141,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does one batch of each kind of work above. "more" says that one of them has a backlog. Locks the declarations, then
+-- Does one batch of each kind of work above, and returns the numbers of instances. Locks the declarations, then
 -- instances.
+--
+--     more   whether one kind has a backlog
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
     batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$

@@ -54,53 +54,70 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
+-- Creates the instance of a context, which is then locked. Returns NULL if another transaction was faster.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instance(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry   timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first    bigint := @extschema@._inbox_first_position(declared);
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
+    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
+    VALUES (declared.name, context, expiry, first)
+    ON CONFLICT DO NOTHING
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
 -- Locks the instance of a context, and creates it if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
-    expiry   timestamptz;
-    first    bigint;
 BEGIN
-    LOOP
+    WHILE instance.id IS NULL LOOP
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context
         RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
-        expiry := @extschema@._inbox_instance_expiry(declared);
-        first := @extschema@._inbox_first_position(declared);
-        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX
-        -- CONCURRENTLY, because the new index has the key, too.
-        INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-        VALUES (declared.name, context, expiry, first)
-        ON CONFLICT DO NOTHING
-        RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
+        IF NOT FOUND THEN
+            instance := @extschema@._inbox_create_instance(declared, context);
+        END IF;
     END LOOP;
     RETURN instance;
 END $$;
 
--- Locks the instance of a context, unless a running handler has: then it "is_busy", and only kept from being deleted.
+-- Locks the instance of a context without waiting for a running handler, and creates it if there is none.
+--
+--     is_busy   whether another transaction has the lock. The instance is then only kept from being deleted
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_context(
     declared @extschema@.sequence_type, context text, OUT instance @extschema@.sequence_instance, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context
-    FOR NO KEY UPDATE SKIP LOCKED;
+    is_busy := false;
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE i.id = (
+        SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+        FOR NO KEY UPDATE SKIP LOCKED)
+    RETURNING i.* INTO instance;
     IF NOT FOUND THEN
         SELECT i.* INTO instance FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context
         FOR KEY SHARE;
+        is_busy := FOUND;
     END IF;
-    is_busy := instance.id IS NOT NULL;
-    IF NOT is_busy THEN
+    IF instance.id IS NULL THEN
+        instance := @extschema@._inbox_create_instance(declared, context);
+    END IF;
+    IF instance.id IS NULL THEN
         instance := @extschema@._inbox_lock_context(declared, context);
     END IF;
 END $$;
 
--- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
--- new rows stay locked.
+-- Creates the instances that the selected messages of a batch lack, sorted by context. Expects the declarations to be
+-- locked. The new rows stay locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
     declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
 RETURNS void
@@ -180,7 +197,7 @@ BEGIN
     WHERE i.id = ANY (instances);
 END $$;
 
--- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
+-- Groups the messages with these subscripts by their instances, in the order of the batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[])
 RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$

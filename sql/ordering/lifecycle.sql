@@ -9,51 +9,62 @@ BEGIN
     PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
 END $$;
 
--- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
--- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
--- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
+-- Stores a message as the decision on it says, and returns the id of its record. A rejected message becomes a dead
+-- letter and loses its claim. Expects the claim, and unless the decision is 'incoming', the instance to be locked.
+--
+--     message         has the place that _inbox_decide() has found, and why it was rejected
+--     keeps_content   as in _inbox_store_message()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_decided(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, decision text, reason text)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    message.sequence_instance_id := instance.id;
+    message.last_error := CASE decision WHEN 'rejected' THEN reason END;
+    message.state := CASE decision
+        WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
+    END;
+    IF decision = 'rejected' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+    ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    ELSIF decision = 'process' THEN
+        instance := @extschema@._inbox_open_line(declared, instance);
+    END IF;
+    RETURN @extschema@._inbox_store_message(message, payload, keeps_content);
+END $$;
+
+-- Carries out the results of _inbox_admit(), and expects its claim and its locks. Returns the id of the message's
+-- record, or NULL if it counts as processed.
+--
+--     will_process   whether the caller runs a message that may run. Otherwise, it is stored as READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance, place bigint, decision text, reason text, rejected_because text,
-    is_stored boolean, will_process boolean, OUT stored bigint, OUT released boolean)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, decision text, reason text, will_process boolean)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    old bigint;
+    failed_in bigint := message.sequence_instance_id;
+    stored    bigint;
+    ignored   boolean;     -- PERFORM would be a statement for the executor
 BEGIN
-    IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(
-            message.message_type, message.idempotence_id, false)).sequence_instance_id;
-    END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
+        IF failed_in IS NOT NULL OR @extschema@._inbox_keeps_snapshot() THEN     -- an old snapshot may miss a failure
             PERFORM @extschema@._inbox_resolve_failure(
-                message.message_type, message.idempotence_id, coalesce(old, instance.id));
+                message.message_type, message.idempotence_id, coalesce(failed_in, instance.id));
         END IF;
-        released := @extschema@._inbox_release_successors(declared, instance, place);
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
     ELSE
-        message.sequence_instance_id := instance.id;
-        message.position := place;
-        message.state := CASE decision
-            WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
-        END;
-        IF decision = 'rejected' THEN
-            message.rejected_because := rejected_because;
-            message.last_error := reason;
-            PERFORM @extschema@._inbox_delete_claim(
-                declared, message.message_type, message.idempotence_id, instance.id);
-        ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
-            instance := @extschema@._inbox_reopen(declared, instance);
-        ELSIF decision = 'process' THEN
-            instance := @extschema@._inbox_open_line(declared, instance);
-        END IF;
-        stored := @extschema@._inbox_store_message(message, payload);
+        stored := @extschema@._inbox_store_decided(declared, instance, message, payload, false, decision, reason);
         IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
             PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
         END IF;
     END IF;
-    IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
-        PERFORM @extschema@._inbox_message_has_passed(old);
+    IF failed_in IS NOT NULL AND failed_in IS DISTINCT FROM instance.id AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_message_has_passed(failed_in);     -- it was resent with another context
     END IF;
+    RETURN stored;
 END $$;
 
 -- Returns the first INCOMING messages of an instance, or with NULL, all.
@@ -84,9 +95,11 @@ BEGIN
         verdict := @extschema@._inbox_decide(
             declared, instance, message.message_type, message.idempotence_id, message.position);
         instance := verdict.instance;
-        PERFORM @extschema@._inbox_accept(
-            declared, @extschema@._inbox_without_content(message), NULL, instance, verdict.place, verdict.decision,
-            verdict.reason, verdict.rejected_because, false, false);
+        message := @extschema@._inbox_without_content(message);
+        message.position := verdict.place;
+        message.rejected_because := verdict.rejected_because;
+        PERFORM @extschema@._inbox_store_decided(
+            declared, instance, message, NULL, true, verdict.decision, verdict.reason);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
@@ -240,6 +253,9 @@ DECLARE
     outcome text;
 BEGIN
     FOREACH retry IN ARRAY retries LOOP
+        -- 1. A has locked the instance, and has listed its retries.
+        -- 2. A resend in another context deletes or replaces one, and commits. Without a line, it needs no lock here.
+        -- 3. A must leave that one alone.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
         CONTINUE WHEN message.state IS DISTINCT FROM 'FAILED';
         outcome := @extschema@._inbox_requeue(
@@ -278,9 +294,11 @@ EXCEPTION
         END IF;
 END $$;
 
--- Hands out a stored message: it counts as processed when this transaction commits. Returns NULL if there is no such
--- message. For "with_time", see _inbox_mark_processed(): a plain retry needs the time, so that a late inbox_fail()
--- cannot bring it back. Expects the claim, and the instance to be locked. Locks the record.
+-- Hands out a stored message: it counts as processed when this transaction commits. Returns its record, or NULL if
+-- there is none. Expects the claim, and the instance to be locked. Locks the record.
+--
+--     with_time   as in _inbox_mark_processed(). A plain retry always gets the time, so that a late inbox_fail() cannot
+--                 bring it back
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
@@ -288,16 +306,17 @@ LANGUAGE plpgsql AS $$
 DECLARE
     kind    text := CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END;
     message @extschema@.sequenced_message;
+    ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
         PERFORM @extschema@._inbox_mark_processed(
             declared, message.message_type, message.idempotence_id, message.created_at,
             with_time OR instance.id IS NULL AND message.state = 'FAILED');
-        PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
-        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
+        ignored := @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
-            PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
+            ignored := @extschema@._inbox_count(kind, message.message_type, 'retried');
         END IF;
     END IF;
     RETURN message;
@@ -314,11 +333,14 @@ BEGIN
             'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
--- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. "known" is the record that
--- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
+-- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. Expects the instance to be
+-- locked, and the caller to have deleted the claim.
+--
+--     keeps_content   as in _inbox_store_message()
+--     known           the record that it already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea, known @extschema@.sequenced_message)
+    payload bytea, keeps_content boolean, known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -332,12 +354,12 @@ BEGIN
     IF known.invalid ->> 'consumer' <> declared.name THEN     -- another sequence has declared its type since
         message.invalid := known.invalid || jsonb_build_object('consumer', declared.name);
     END IF;
-    PERFORM @extschema@._inbox_store_message(message, payload);
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
+    IF @extschema@._inbox_uses_lines(declared) AND known.sequence_instance_id <> instance.id THEN
         -- It has failed in another context before.
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
@@ -347,10 +369,13 @@ BEGIN
     END IF;
 END $$;
 
--- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
--- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
+-- Locks the instance of a stored message, settles its INCOMING messages, and reads the message after that. For a plain
+-- consumer, it only reads the message, and the declaration and the instance are NULL.
+--
+--     settles_all   whether it also settles a backlog of more than 100 messages
+--     message       the record with an empty payload, or NULL if it is gone
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, needs_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
+    stored bigint, settles_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -363,7 +388,7 @@ BEGIN
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
         instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
-            CASE WHEN needs_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
+            CASE WHEN settles_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
     END LOOP;
     message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;

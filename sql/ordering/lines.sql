@@ -1,4 +1,4 @@
--- What is stored for an instance, its "line", and what is due. The "head" of a line is its first READY message.
+-- What is stored for an instance, its line, and what is due. The head of a line is its first READY message.
 
 -- A dead letter is a failed message that nothing will retry. With RETURN, the collation would not match the indexes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_dead(state text, next_attempt_at timestamptz) RETURNS boolean
@@ -111,8 +111,10 @@ BEGIN
         SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
 END $$;
 
--- Marks messages as READY. It is cheaper if the caller knows that they "are_heads" then. A retry that was "due_since"
--- earlier keeps that time. Expects the instances to be locked.
+-- Marks messages as READY. Expects the instances to be locked.
+--
+--     are_heads   whether the caller knows that each is then the head of its line, which is cheaper
+--     due_since   the earlier due time that a retry keeps
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
     instances bigint[], messages bigint[], are_heads boolean, due_since timestamptz DEFAULT NULL)
 RETURNS void
@@ -145,11 +147,11 @@ END $$;
 
 -- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
 -- to be locked, and locks the records.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, message bigint) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
-    WHERE m.id = ANY (message || ARRAY(
+    WHERE m.id = ANY (stored || ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
         WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
 END $$;

@@ -98,8 +98,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a
--- position until it is resent, unless an operator has forced it.
+-- Does _inbox_place_failure() for position ordering. Nobody knows the turn of a message without a position until it is
+-- resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -120,8 +120,11 @@ BEGIN
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real
--- duplicate would have its position there. Otherwise, two messages have one id, and the context would wait for ever.
+-- Looks at a duplicate that was not first received in this context, as far as is known. A real duplicate would have its
+-- position there. Otherwise, two messages have one id, and the context would wait for ever. Raises an error if that is
+-- certain, and returns a reason if it is possible.
+--
+--     first_context   the context in which it was first received, or NULL if that is unknown
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     context text, first_context text)

@@ -1,6 +1,5 @@
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
--- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call. If its is_tombstone is
--- NULL, the caller does not know the content.
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
     type text, key text, place bigint, message_key bytea, headers jsonb)
@@ -14,6 +13,7 @@ BEGIN
     message.position := place;
     message.message_key := message_key;
     message.headers := headers;
+    message.is_tombstone := false;
     RETURN message;
 END $$;
 
@@ -38,14 +38,30 @@ BEGIN
     RETURN message;
 END $$;
 
--- Stores a message in its state, and ends its lease. If it has a record, that keeps the fields that the message lacks,
--- and gets its "errors" in addition. Expects the claim, and unless the message is INCOMING, the instance to be locked.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
+-- Returns the instance that stores a message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_storing_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_is_stored(type, key) THEN     -- the library answers this without a statement
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL);
+END $$;
+
+-- Stores a message in its state, ends its lease, and returns the id of its record. An existing record keeps the
+-- counters that the message lacks, and gets its errors in addition. Expects the claim, and unless the message is
+-- INCOMING, the instance to be locked.
+--
+--     keeps_content   whether an existing record also keeps its payload, message key and headers where the new ones
+--                     are NULL. Otherwise, the delivery replaces all of them
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
+    message @extschema@.sequenced_message, new_payload bytea, keeps_content boolean)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    keeps   boolean := message.is_tombstone IS NULL;
     is_last boolean := message.state = 'READY' AND message.sequence_instance_id IS NOT NULL
         AND @extschema@._inbox_stores(message.sequence_instance_id, 'READY');
     stored  bigint;
@@ -63,7 +79,7 @@ BEGIN
         message.rejected_because IS NOT NULL, message.rejected_because, coalesce(message.attempts, 0),
         coalesce(message.conflicts, 0), left(message.last_error, 1000000), coalesce(message.errors, '[]'),
         CASE WHEN message.state IN ('READY', 'INCOMING') AND NOT is_last THEN now ELSE message.next_attempt_at END,
-        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE,
+        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone,
         message.invalid, message.leased_alone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
@@ -81,12 +97,12 @@ BEGIN
         errors = (EXCLUDED.errors || m.errors) - 10,
         next_attempt_at = EXCLUDED.next_attempt_at,
         state_changed_at = now,
-        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps THEN m.payload END),
-        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps THEN m.message_key END),
-        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps THEN m.headers END),
-        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps THEN m.invalid END),
+        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps_content THEN m.payload END),
+        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps_content THEN m.message_key END),
+        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps_content THEN m.headers END),
+        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps_content THEN m.invalid END),
         label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = coalesce(message.is_tombstone, m.is_tombstone AND EXCLUDED.payload IS NULL),
+        is_tombstone = EXCLUDED.is_tombstone OR keeps_content AND m.is_tombstone AND EXCLUDED.payload IS NULL,
         leased_until = NULL,
         leased_alone = EXCLUDED.leased_alone
     RETURNING m.id INTO stored;
@@ -153,6 +169,10 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- 1. A reads a FAILED record, and waits for its claim.
+    -- 2. B has that claim. It changes the state of the record, or fails in another context, and commits.
+    -- 3. A gets the claim. It must not act on its old copy, and must give the claim back, or the message would count as
+    --    processed.
     PERFORM FROM @extschema@.sequenced_message m
     WHERE m.id = message.id AND (m.state = message.state) IS TRUE
       AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id

@@ -1,4 +1,5 @@
--- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
+-- Batches. ordering/batch.sql takes the common cases and explains the parameters, and the functions for single messages
+-- do the rest.
 
 -- Checks that an array has one element for each id, unless it is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
@@ -65,7 +66,7 @@ BEGIN
           END);
 END $$;
 
--- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored
+-- Whether one of the selected messages is already stored under a different context. Such a resend can move the stored
 -- message, which affects the other messages of both contexts. The batch must then run as single calls, in the given
 -- order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(
@@ -84,15 +85,21 @@ BEGIN
 END $$;
 
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
--- context, each message stands alone. "unknown" are all new messages. It runs before anything is locked, so the next
--- steps check again what they rely on.
+-- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
+-- on. The results are subscripts.
+--
+--     ordinary     the result of _inbox_ordinary_messages()
+--     unknown      all messages without a claim or a record, which need an instance
+--     stored       the messages of the first kind of contexts
+--     fresh        the new messages of the second kind
+--     duplicates   its other messages
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
     OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
+    takes_duplicates boolean := intent <> 'receive' AND NOT @extschema@._inbox_has_positions(declared);
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
     unstored         integer[];
@@ -140,8 +147,11 @@ BEGIN
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
--- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
--- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
+-- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
+--
+--     intent      'take', 'put' or 'receive'
+--     results     for each message, what the public function returns. NULL marks one that is left
+--     instances   for each message, its locked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
     positions bigint[], labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
@@ -226,20 +236,21 @@ END $$;
 
 -- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
-    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    intent text, consumer text, keys text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
     size       integer := @extschema@._inbox_check_batch(
-        ids, contexts, labels, positions, payloads, message_keys, headers);
+        keys, contexts, labels, positions, payloads, message_keys, headers);
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
+    types      text[] := ARRAY(SELECT @extschema@._inbox_message_type(is_untyped, consumer, contexts[n], labels[n])
         FROM generate_series(1, size) AS n);
-    facts      record := @extschema@._inbox_survey(consumer, NULL, NULL);
+    is_paused  boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
     aliases    text[];
     results    boolean[];
+    message    @extschema@.sequenced_message;
     i          integer;
 BEGIN
     IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
@@ -251,19 +262,20 @@ BEGIN
     -- Any context will do, if the consumer has contexts.
     aliases := ARRAY(
         SELECT DISTINCT unnest(
-            (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
+            (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
-    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, ids, contexts);
+    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, keys, contexts);
     results := (@extschema@._inbox_run_batch(
-        declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
+        declared, CASE WHEN is_paused THEN 'put' ELSE intent END, aliases, types, keys, contexts, positions,
         labels, payloads, message_keys, headers)).results;
-    IF facts.is_paused AND intent = 'take' THEN
+    IF is_paused THEN
         results := array_replace(results, true, false);
     END IF;
-    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], @extschema@._inbox_delivery(
-            declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
-            labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, keys, contexts) LOOP
+        message := @extschema@._inbox_delivery(
+            declared, consumer, keys[i], contexts[i], labels[i], positions[i], message_keys[i], headers[i]);
+        message.is_tombstone := payloads IS NOT NULL AND payloads[i] IS NULL;
+        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], message, payloads[i]);
     END LOOP;
     PERFORM @extschema@._inbox_end_waits();
     RETURN results;

@@ -1,9 +1,10 @@
--- Claiming a delivery that delivery.sql has screened: a new message, or a stored one. All functions expect the
--- declarations to be locked.
+-- The second step of the general path: claiming a new message, or a stored one. All functions expect the declarations
+-- to be locked. delivery.sql explains their common parameters. As in the claim store, a message without a context is
+-- claimed like that of a plain consumer, with NULL for its declaration.
 
 -- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
 -- index sees it. The probe for a stream is rolled back, so its instance need not exist.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -22,85 +23,165 @@ BEGIN
     END LOOP;
 END $$;
 
--- Expects the claim of a new message. Gives it back and returns false if the message has another claim, or a stored
--- copy that the caller may not "replace". "is_stored" says whether it had a record of its own type once it was claimed.
--- "home" is NULL for a message without a context.
+-- Takes the second look at a message that the caller has just claimed. Gives the claim back and returns false if the
+-- message is claimed under another name, or has a record that stays. The screening cannot rule that out:
+--
+--     1. A screens the message, and finds nothing.
+--     2. B records a failure of it, which stores it and deletes its claim, and commits.
+--     3. A gets the claim. Without the second look, it would run a dead letter, or a retry that is not due.
+--
+--     is_acceptable   whether the delivery is valid and not rejected. Only then does it replace a record that yields
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
-    home @extschema@.sequence_type, consumer text, claim_names text[], key text, is_stored boolean, replaces boolean)
+    declared @extschema@.sequence_type, consumer text, claim_names text[], key text, is_acceptable boolean)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    is_new boolean := NOT @extschema@._inbox_is_claimed_as(claim_names[2:], key);
+    is_new boolean := @extschema@._inbox_reserve_names(claim_names[2:], key);
     copy   record;
 BEGIN
-    -- The plain name of an untyped stream is the only other one that has the same type, and for which nothing waited.
-    IF is_new AND (is_stored
-        OR claim_names[2:] <> '{}' AND claim_names <> ARRAY[@extschema@._inbox_stream_name(consumer), consumer])
-    THEN
+    IF is_new THEN
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, true);
-        is_new := copy.stored IS NULL OR copy.yields AND replaces;
-        IF is_new AND copy.yields AND copy.name <> claim_names[1] THEN     -- its context was invalid
+        is_new := copy.stored IS NULL OR copy.yields AND is_acceptable;
+        -- A dead letter whose context was invalid is stored as a plain message, so no later step would replace it.
+        IF is_new AND copy.yields AND copy.claim_name <> claim_names[1] THEN
             DELETE FROM @extschema@.sequenced_message m
             WHERE m.id = copy.stored AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at);
-            is_new := FOUND;
+            is_new := FOUND;     -- otherwise, an operator has just retried it
         END IF;
     END IF;
     IF NOT is_new THEN
-        PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
+        PERFORM @extschema@._inbox_forget_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key);
     ELSIF @extschema@._inbox_keeps_snapshot() THEN
-        PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
+        PERFORM @extschema@._inbox_probe_names(claim_names[2:], key);
     END IF;
     RETURN is_new;
 END $$;
 
--- Takes the claim of a new message without deciding on its order. "is_stored": it has a record that the caller must
--- replace.
+-- Takes and confirms the claim of a new message, without deciding on its order. Returns false for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
-    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text, replaces boolean,
-    OUT is_claimed boolean, OUT is_stored boolean)
+    declared @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text,
+    is_acceptable boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
-DECLARE
-    type text := @extschema@._inbox_type_of(claim_names[1]);
 BEGIN
-    is_claimed := @extschema@._inbox_insert_claim(home, type, key, instance, 'stored');
-    is_stored := is_claimed AND @extschema@._inbox_is_stored(type, key);
-    IF is_claimed AND (is_stored OR cardinality(claim_names) > 1) THEN
-        is_claimed := @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    IF @extschema@._inbox_insert_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
+    THEN
+        RETURN @extschema@._inbox_confirm_claim(declared, consumer, claim_names, key, is_acceptable);
     END IF;
+    RETURN false;
 END $$;
 
--- Locks the context of a new message, takes its claim, and stores it if it has to wait. Returns the decision. If that
--- is process, "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail'
--- leaves it to the caller.
---
--- A put does not wait for a running handler. It stores the message as INCOMING, and the next transaction that has the
--- lock gives it its place. Only a message that "is_stored" waits, because it already has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[], is_stored boolean, intent text)
+-- Does _inbox_admit_delivery() for a message without a context. Takes the claim, and locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_plain(
+    intent text, message @extschema@.sequenced_message, payload bytea, claim_names text[])
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    key      text := message.idempotence_id;
+    consumer text := message.message_type;
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(NULL, NULL, consumer, claim_names, message.idempotence_id, true) THEN
+        RETURN 'duplicate';
+    ELSIF intent = 'put' THEN
+        message.state := 'READY';
+        PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+        RETURN 'buffered';
+    ELSIF intent = 'take' THEN
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+    END IF;
+    RETURN 'process';
+END $$;
+
+-- A message cannot replace its failure without the lock of its context. Once it is claimed, it must not wait for that
+-- lock, whose holder may be waiting for the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE serialization_failure USING
+        MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
+END $$;
+
+-- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
+-- and the next transaction that has the lock gives it its place. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
+    declared @extschema@.sequence_type, instance bigint, message @extschema@.sequenced_message, payload bytea,
+    claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(
+        declared, instance, declared.name, claim_names, message.idempotence_id, true)
+    THEN
+        RETURN 'duplicate';
+    ELSIF @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    END IF;
+    message.sequence_instance_id := instance;
+    message.state := 'INCOMING';
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+    RETURN 'buffered';
+END $$;
+
+-- The rest of _inbox_admit_delivery(), once the context is locked. Takes the claim, and locks the record.
+--
+--     instance   the locked instance. For a take, NULL means that an arrival context has no line. In all other cases,
+--                _inbox_admit() then locks the instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_to_context(
+    intent text, declared @extschema@.sequence_type, instance @extschema@.sequence_instance, context text,
+    message @extschema@.sequenced_message, payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
+    ignored bigint;     -- PERFORM would be a statement for the executor
+BEGIN
+    IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
+        -- This raises an error if the claim is of a different message.
+        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
+    END IF;
+    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
+        declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
+    THEN
+        IF intent <> 'take' THEN     -- the line that was opened for it may be empty
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+        END IF;
+        RETURN 'duplicate';
+    ELSIF verdict.decision = 'incoming' AND (verdict.message).sequence_instance_id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    ELSIF verdict.decision = 'process' AND intent = 'fail' THEN
+        RETURN 'process';
+    END IF;
+    ignored := @extschema@._inbox_accept(
+        declared, verdict.instance, verdict.message, payload, verdict.decision, verdict.reason, intent = 'take');
+    RETURN CASE
+        WHEN verdict.decision = 'incoming' OR verdict.decision = 'process' AND intent = 'put' THEN 'buffered'
+        ELSE verdict.decision
+    END;
+END $$;
+
+-- Claims a new message with a context, and stores it if it has to wait or is put. Locks the instance, the claim and the
+-- record. Returns the decision:
+--
+--     'process'     a take has counted it as processed. For a failure, the caller has its claim and stores it
+--     'buffered'    it is stored, and a poll will return it
+--     'rejected'    it is stored as a dead letter
+--     'duplicate'   nothing has changed
+--
+-- A put does not wait for a running handler, unless the message has a record, and thus already a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
     instance @extschema@.sequence_instance;
     lock     record;
-    verdict  record;
 BEGIN
-    IF intent = 'put' AND NOT is_stored THEN
+    IF intent = 'put' AND NOT may_replace THEN
         lock := @extschema@._inbox_try_lock_context(declared, context);
-        instance := lock.instance;
         IF lock.is_busy THEN
-            IF NOT (@extschema@._inbox_claim_delivery(
-                declared, instance.id, declared.name, claim_names, key, false)).is_claimed
-            THEN
-                RETURN 'duplicate';
-            END IF;
-            message.sequence_instance_id := instance.id;
-            message.state := 'INCOMING';
-            PERFORM @extschema@._inbox_store_message(message, payload);
-            RETURN 'buffered';
+            RETURN @extschema@._inbox_put_incoming(declared, (lock.instance).id, message, payload, claim_names);
         END IF;
-        instance := @extschema@._inbox_open_line(declared, instance);
+        instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN
             -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
             PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
@@ -108,39 +189,36 @@ BEGIN
         END IF;
     ELSIF intent <> 'take' THEN
         instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
+    ELSIF declared.ordering = 'arrival' AND NOT may_replace THEN
+        instance := @extschema@._inbox_lock_line(declared, context);
     END IF;
-    verdict := @extschema@._inbox_admit(
-        declared, instance, context, message.message_type, key, message.position, intent = 'take', is_stored);
-    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
-        declared, declared.name, claim_names, key, verdict.is_stored, is_stored AND verdict.decision <> 'rejected')
-    THEN
-        IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
-            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);  -- raises an error if it is none
-        END IF;
-        -- Closes an empty line.
-        PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
-        RETURN 'duplicate';
-    ELSIF verdict.decision = 'incoming' AND verdict.is_stored THEN     -- waiting for its line could deadlock
-        RAISE serialization_failure USING
-            MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
-    ELSIF verdict.decision = 'process' AND (intent = 'fail' OR (verdict.instance).id IS NULL AND NOT verdict.is_stored)
-    THEN
-        RETURN 'process';
+    RETURN @extschema@._inbox_admit_to_context(
+        intent, declared, instance, context, message, payload, claim_names, may_replace);
+END $$;
+
+-- Admits a message that the screening has found to be new, with or without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_screened(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF context IS NULL THEN
+        RETURN @extschema@._inbox_admit_plain(intent, message, payload, claim_names);
     END IF;
-    lock := @extschema@._inbox_accept(
-        declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-        verdict.rejected_because, verdict.is_stored, intent = 'take');
-    RETURN replace(verdict.decision, 'incoming', 'buffered');
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, claim_names,
+        may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
 END $$;
 
 -- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
--- else its record. Also returns what _inbox_open_message() returns.
+-- else its record. The other results are those of _inbox_open_message().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
-    opened  record := @extschema@._inbox_open_message(stored, false);
+    opened  record := @extschema@._inbox_open_message(stored, settles_all => false);
     retries bigint[];
     head    record;
 BEGIN
@@ -153,6 +231,7 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
+        -- A due retry may be ahead of it. Only for the message itself does this wait for another transaction.
         retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
         IF retries = ARRAY[stored] THEN
             PERFORM @extschema@._inbox_requeue_all(declared, retries);
@@ -165,11 +244,16 @@ BEGIN
         WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
         is_claimed := head.id IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
-        IF NOT is_claimed AND message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
+        IF message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
             PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
-        -- It may have failed again while this waited for the claim.
+        -- No instance has kept the record as it was:
+        --
+        --     1. A and B both read a retry that is due.
+        --     2. B gets the claim, and A waits for it.
+        --     3. B records a failure, which makes the message a dead letter and deletes the claim, and commits.
+        --     4. A gets the claim. Without this second look, it would run the dead letter.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
         is_claimed := (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS TRUE;
         IF NOT is_claimed THEN

@@ -19,16 +19,20 @@ LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
         least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
--- Stores a message for a later attempt, and deletes its claim. Expects that claim, and the instance to be locked.
+-- Stores a message for a later attempt, and deletes its claim. Returns 'retry' or 'dead_letter'. Expects that claim,
+-- and the instance to be locked.
 --
---     cause          uses an attempt                                         next attempt
---     failure        yes                                                     after the backoff
---     crash          yes, and the message stays alone                        after the backoff
---     conflict       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     postponement   no                                                      after exactly "backoff"
+--     message         has the text of the failure as its last_error
+--     keeps_content   as in _inbox_store_message()
+--
+--     cause            uses an attempt                                         next attempt
+--     'failure'        yes                                                     after the backoff
+--     'crash'          yes, and the message stays alone                        after the backoff
+--     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
+--     'postponement'   no                                                      after the backoff, without jitter
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
-    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea, cause text, error text, max_attempts integer, backoff interval)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -39,124 +43,121 @@ BEGIN
     message.attempts := coalesce(known.attempts, 0) + counts::integer;
     message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
     message.leased_alone := cause = 'crash';
-    message.last_error := error;
-    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(error) END;
+    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
     message.next_attempt_at := clock_timestamp() + CASE
         WHEN counts THEN @extschema@._inbox_backoff(
             coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
         WHEN cause = 'conflict' THEN least(backoff, '100 ms') * random()
         ELSE backoff
     END;
-    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known);
+    PERFORM @extschema@._inbox_forget_claim(declared, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, keeps_content, known);
     RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
--- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
--- a plain message, which holds nothing back, if need be with a substitute id. Locks the instance, then the claim and
--- the record.
+-- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in that context.
+-- Otherwise it becomes a plain message, which holds nothing back, if need be with a substitute id. The last two
+-- parameters are results of _inbox_screen(). Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, claim_names text[], has_key boolean, problem text)
+    payload bytea, claim_names text[], finding text, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    home     @extschema@.sequence_type;
     instance @extschema@.sequence_instance;
 BEGIN
     -- It may be invalid because it is too large. pg_dump still has to be able to read it.
     PERFORM @extschema@._inbox_check_limit(
         'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
+    message.last_error := problem;
     message.invalid := jsonb_build_object(
         'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
     IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id)
         AND NOT @extschema@._inbox_is_valid_key(consumer, context)
-    THEN
+    THEN     -- only its context is wrong, and the consumer knows a message by its id alone
         message.message_type := consumer;
         claim_names := consumer || array_remove(claim_names, consumer);
-    ELSIF NOT has_key THEN
+    ELSIF finding = 'unidentified' THEN
         message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
         message.message_type := consumer;
         claim_names := ARRAY[consumer];
     ELSIF context IS NOT NULL THEN
-        home := declared;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
         message.position := CASE WHEN @extschema@._inbox_is_position(message.position) THEN message.position END;
     END IF;
-    IF (@extschema@._inbox_claim_delivery(
-        home, instance.id, consumer, claim_names, message.idempotence_id, false)).is_claimed
+    declared := CASE WHEN instance.id IS NOT NULL THEN declared END;
+    IF @extschema@._inbox_claim_delivery(declared, instance.id, consumer, claim_names, message.idempotence_id, false)
     THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, 'failure', problem, 1, '0');
+        RETURN @extschema@._inbox_fail_claimed(declared, instance, message, payload, false, 'failure', 1, '0');
     END IF;
     RETURN 'ignored';
 END $$;
 
--- It takes the steps of inbox_take(), with its locks, so only a message that could run now can fail. One that has to
--- wait is stored. For the last four arguments, see _inbox_fail_claimed().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
-    consumer text, id text, context text, payload bytea, type text, place bigint, message_key bytea, headers jsonb,
-    payload_text text, cause text, error text, max_attempts integer, backoff interval)
+-- Does _inbox_fail_delivery() for a message that has a record, whose content stays.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_stored(
+    stored bigint, context text, message @extschema@.sequenced_message, payload bytea, cause text, max_attempts integer,
+    backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
-    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, CASE
-            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
-        END,
-        type, place, message_key, headers);
-    facts    record := @extschema@._inbox_survey(consumer, message.message_type, id);
-    screened record := @extschema@._inbox_screen(
-        declared, consumer, context, message, bytes, 'fail', facts.has_former, facts.owner, facts.is_stored);
-    turn     record;
-    decision text;
-    stored   @extschema@.sequenced_message;
+    turn    record := @extschema@._inbox_claim_in_turn(stored, context);
+    known   @extschema@.sequenced_message := turn.message;
+    failure @extschema@.sequenced_message := @extschema@._inbox_without_content(known);
 BEGIN
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        stored := turn.message;
-        IF NOT turn.is_claimed THEN
-            RETURN 'ignored';
-        ELSIF cause = 'postponement' AND backoff = '0' AND stored.state = 'READY' THEN
-            PERFORM @extschema@._inbox_end_lease(stored.sequence_instance_id, stored.id);
-            RETURN 'retry';
-        ELSIF stored.payload IS NULL AND NOT stored.is_tombstone THEN     -- it was stored without one
-            stored.is_tombstone := message.is_tombstone;
-        ELSE
-            stored := @extschema@._inbox_without_content(stored);
-            bytes := NULL;
-        END IF;
-        RETURN @extschema@._inbox_fail_claimed(
-            turn.declared, turn.instance, stored, bytes, cause, error, max_attempts, backoff);
-    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
-        IF (@extschema@._inbox_claim_delivery(
-            NULL, NULL, consumer, screened.claim_names, id, facts.is_stored)).is_claimed
-        THEN
-            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, cause, error, max_attempts, backoff);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL THEN
-        decision := @extschema@._inbox_admit_delivery(
-            declared, context, message, bytes, screened.claim_names, facts.is_stored, 'fail');
-        IF decision = 'process' THEN
-            RETURN @extschema@._inbox_fail_claimed(
-                declared, @extschema@._inbox_lock_context(declared, context), message, bytes, cause, error,
-                max_attempts, backoff);
-        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
-            screened := @extschema@._inbox_screen(
-                declared, consumer, context, message, bytes, 'fail', true, facts.owner, true);
-        END IF;
+    IF NOT turn.is_claimed THEN
+        RETURN 'ignored';
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- it stays as it is
+        PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
+        RETURN 'retry';
+    ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
+        payload := NULL;
+    ELSE     -- inbox_fail() has stored it without one
+        failure.is_tombstone := message.is_tombstone;
     END IF;
-    IF screened.is_new AND screened.problem IS NOT NULL THEN
+    failure.last_error := message.last_error;
+    RETURN @extschema@._inbox_fail_claimed(
+        turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
+END $$;
+
+-- Takes the general path of inbox_take(), with its locks, so only a message that could run now can fail. One that has
+-- to wait is stored. Returns the result of inbox_record_failure(). delivery.sql and _inbox_fail_claimed() explain the
+-- parameters. Expects the declarations to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, cause text, max_attempts integer, backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    key         text := message.idempotence_id;
+    claim_names text[] := @extschema@._inbox_claim_names(declared, consumer, key, context, message.label);
+    screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    decision    text;
+BEGIN
+    IF screened.finding = 'stored' THEN
+        RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
+    ELSIF screened.finding = 'new' THEN
+        decision := @extschema@._inbox_admit_screened('fail', declared, context, message, payload, claim_names);
+    END IF;
+    IF decision = 'process' AND context IS NULL THEN
+        RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, payload, false, cause, max_attempts, backoff);
+    ELSIF decision = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(
+            declared, @extschema@._inbox_lock_context(declared, context), message, payload, false, cause, max_attempts,
+            backoff);
+    ELSIF decision = 'duplicate' AND context IS NOT NULL THEN
+        -- If a different message has just won its id, it is invalid now.
+        screened := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    END IF;
+    IF screened.finding IN ('invalid', 'unidentified') THEN
         RETURN @extschema@._inbox_keep_invalid(
-            declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
+            declared, consumer, context, message, payload, claim_names, screened.finding, screened.problem);
     END IF;
     -- If inbox_take() was not rolled back, 'ignored' could lose the message.
     IF @extschema@._inbox_is_guarded()
-        AND (@extschema@._inbox_stored_copy(consumer, screened.claim_names, id, true)).stored IS NULL
+        AND (@extschema@._inbox_stored_copy(consumer, claim_names, key, true)).stored IS NULL
     THEN
-        PERFORM @extschema@._inbox_raise_processed_here(id);
+        PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
     RETURN 'ignored';
 END $$;
@@ -168,12 +169,19 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
+    message.last_error := error;
     RETURN @extschema@._inbox_fail_delivery(
-        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
+        declared, consumer COLLATE "default", context, message, bytes,
         CASE WHEN sqlstate COLLATE "default" IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
-        error, max_attempts, backoff);
+        max_attempts, backoff);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(
     text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
@@ -186,12 +194,17 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
     headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
     PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
     PERFORM @extschema@._inbox_check_delay('delay', delay);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer COLLATE "default", id, context, payload, type, position, message_key, headers, payload_text,
-        'postponement', NULL, NULL, delay);
+        declared, consumer COLLATE "default", context, message, bytes, 'postponement', NULL, delay);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
     'like inbox_record_failure(), but the message is due after exactly the delay, and uses no attempt';

@@ -1,5 +1,11 @@
 -- Pausing a consumer. A pause takes no lock, so running handlers finish.
 
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_paused(name text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name);
+END $$;
+
 -- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

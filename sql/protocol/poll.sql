@@ -2,9 +2,16 @@
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the messages that have been due the longest: plain ones, and the heads and retries of lines, each from their
--- queues. The search starts at the due time "since", and returns that of the first message for the next search. While a
--- snapshot is held, the index has entries of all messages that were processed, and a poll should pass them only once.
+-- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
+--
+--     types          the names under which the consumer's lines are queued
+--     contexts       if not NULL, it only looks at these contexts
+--     plain_queues   the queues of _inbox_due in which it looks for plain messages
+--     line_queues    the same for messages with a context
+--     since          the due time at which the search starts. Afterwards, that of the first message, for the next
+--                    search. While a snapshot is held, the index has entries of all messages that were processed, and
+--                    a poll should pass them only once
+--     messages       the ids of their records, the oldest first
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
     INOUT since timestamptz, OUT messages bigint[])
@@ -13,6 +20,7 @@ DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     IF contexts IS NOT NULL THEN
+        -- The candidates of each context are its head and its first due retry.
         messages := ARRAY(
             SELECT d.id
             FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
@@ -29,6 +37,7 @@ BEGIN
             ORDER BY d.due_at, d.id LIMIT at_most);
         RETURN;
     END IF;
+    -- Reads the front of each queue, and merges them. A READY message only counts if it is still the head of its line.
     SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
     FROM (
         SELECT d.id, d.due_at
@@ -47,9 +56,53 @@ BEGIN
         ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
+-- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
+-- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+--
+--     1. A finds a message that is due.
+--     2. B leases it, or records a failure with a backoff, and commits.
+--     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
+--
+--     tried           the retries that this poll has met already
+--     wants_expired   whether it looks for messages whose lease has expired, or for those without one
+--     heads           the heads and plain messages that it has locked
+--     retries         the retries of lines, for which it has only locked the instance
+--     lines           the instance of each of those
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
+    due bigint[], tried bigint[], wants_expired boolean, at_most integer,
+    OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    SELECT coalesce(array_agg(h.id) FILTER (WHERE NOT h.is_retry), '{}'), array_agg(h.id) FILTER (WHERE h.is_retry),
+        array_agg(h.instance) FILTER (WHERE h.is_retry)
+    INTO heads, retries, lines
+    FROM (
+        SELECT m.* FROM unnest(due) AS d (id)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance,
+                o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+            FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+        WHERE CASE
+            WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+            WHEN m.instance IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                THEN false
+            ELSE m.is_retry OR (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                  AND (o.leased_until IS NOT NULL OR o.leased_alone) = wants_expired
+                  AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                FOR UPDATE SKIP LOCKED)
+        END
+        LIMIT at_most) AS h;
+END $$;
+
 -- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
 -- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
--- may return, or 100 if that is more: later polls do the rest. For "since", see _inbox_due_messages().
+-- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
     INOUT since timestamptz, OUT heads bigint[])
@@ -58,67 +111,41 @@ DECLARE
     reach         bigint := at_most;
     requeues_left integer := greatest(at_most, 100);
     line_queues   text[] := queues;
-    now           timestamptz;
     search        record;
-    due           bigint[];
-    retries       bigint[];
-    lines         bigint[];
+    locked        record;
     requeued      bigint[];
     tried         bigint[] := '{}';
 BEGIN
     LOOP
         search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
         since := search.since;
-        due := search.messages;
-        heads := NULL;
-        EXIT WHEN due = '{}';
-        now := clock_timestamp();
-        -- The instance is locked first. The lock of a head also checks its newest version.
-        SELECT array_agg(h.id) FILTER (WHERE NOT h.is_retry), array_agg(h.id) FILTER (WHERE h.is_retry),
-            array_agg(h.instance) FILTER (WHERE h.is_retry)
-        INTO heads, retries, lines
-        FROM (
-            SELECT m.* FROM unnest(due) AS d (id)
-            CROSS JOIN LATERAL (
-                SELECT o.id, o.sequence_instance_id AS instance,
-                    o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
-                FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
-            WHERE CASE
-                WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
-                WHEN m.instance IS NOT NULL AND (
-                    SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
-                    FOR NO KEY UPDATE SKIP LOCKED) IS NULL
-                    THEN false
-                ELSE m.is_retry OR (
-                    SELECT true FROM @extschema@.sequenced_message o
-                    WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
-                      AND (o.leased_until IS NOT NULL OR o.leased_alone) = ('LEASED' = ANY (queues))
-                      AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
-                    FOR UPDATE SKIP LOCKED)
-            END
-            LIMIT at_most) AS h;
-        IF retries IS NOT NULL THEN
-            requeued := @extschema@._inbox_due_retries(lines, requeues_left);
+        heads := '{}';
+        EXIT WHEN search.messages = '{}';
+        locked := @extschema@._inbox_lock_due(search.messages, tried, 'LEASED' = ANY (queues), at_most);
+        heads := locked.heads;
+        IF locked.retries IS NOT NULL THEN
+            requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
             PERFORM @extschema@._inbox_try_requeue(declared, requeued);
             -- They have new due times, which are earlier if the clock was set back.
             SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
             INTO since FROM unnest(requeued) AS r (id);
-            tried := tried || retries;
+            tried := tried || locked.retries;
             requeues_left := requeues_left - greatest(cardinality(requeued), 1);
             IF requeues_left <= 0 THEN     -- only the queue READY has no retries
                 line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
             END IF;
         ELSE
-            EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(search.messages) < reach;
             reach := reach * 4;
         END IF;
     END LOOP;
-    heads := coalesce(heads, '{}');
 END $$;
 
 -- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
 -- a suspect, to be delivered alone. If that lease expires too, it has failed. One poll records up to 100 such
--- failures. The oldest lease has been expired "since" this time.
+-- failures.
+--
+--     since   when the oldest lease has expired
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
     backoff interval, since timestamptz)
@@ -127,6 +154,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     suspect bigint;
     message @extschema@.sequenced_message;
+    failure @extschema@.sequenced_message;
 BEGIN
     FOR failures IN 1 .. 100 LOOP
         suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
@@ -134,18 +162,22 @@ BEGIN
         IF message.leased_until IS NULL OR NOT message.leased_alone THEN
             RETURN suspect;
         END IF;
+        failure := @extschema@._inbox_without_content(message);
+        failure.last_error := 'the lease expired: the consumer crashed while it handled the message, or never took it';
         PERFORM @extschema@._inbox_fail_claimed(
             CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
-            @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
-            NULL, 'crash',
-            'the lease expired: the consumer crashed while it handled the message, or never took it',
-            max_attempts, backoff);
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), failure, NULL, true, 'crash', max_attempts,
+            backoff);
     END LOOP;
     RETURN NULL;
 END $$;
 
 -- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
 -- the waiting ones that are next. Expects the instances to be locked.
+--
+--     messages    the ids of their records, run after run
+--     sizes       the bytes of each
+--     are_ready   whether each is READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -155,6 +187,7 @@ DECLARE
 BEGIN
     IF at_most = 0 THEN
         messages := heads;
+        are_ready := array_fill(true, ARRAY[cardinality(heads)]);
         sizes := ARRAY(
             SELECT (SELECT @extschema@._inbox_size(m.payload, m.message_key, m.headers)
                 FROM @extschema@.sequenced_message m WHERE m.id = h)
@@ -170,6 +203,7 @@ BEGIN
     CROSS JOIN LATERAL (
         SELECT h.id, h.size, true AS is_ready
         UNION ALL
+        -- The other READY messages, up to the first one that is leased or must be delivered alone.
         SELECT r.id, r.size, true FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 bool_or(o.leased_until > now OR o.leased_alone) OVER (
@@ -178,6 +212,7 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
         WHERE r.is_blocked IS NOT TRUE
         UNION ALL
+        -- The WAITING messages. Those that follow the head without a gap have its position in the column after.
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
@@ -185,8 +220,10 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
             LIMIT at_most) AS w
         -- The places of an arrival line may have gaps.
-        WHERE (w.after = h.position OR declared.ordering = 'arrival' AND w.position > h.position)
-          AND (     -- a forced message releases nothing
+        WHERE (w.after = h.position OR declared.ordering = 'arrival')
+          -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another
+          -- message is READY.
+          AND (
             SELECT coalesce(
                     l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
@@ -261,7 +298,7 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ARRAY(  -- see _inbox_run_end
             SELECT r.id FROM unnest(runs.messages[:fitting], runs.are_ready[:fitting], runs.are_ready[2:fitting])
                 AS r (id, is_ready, next_is_ready)
-            WHERE (r.is_ready OR r.next_is_ready) IS NOT FALSE));
+            WHERE r.is_ready OR coalesce(r.next_is_ready, true)));
         leased := leased || runs.messages[:fitting];
         EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
         wanted := at_most - cardinality(leased);

@@ -5,7 +5,7 @@
 -- docs/installation.md explains the rest.
 DO $install$
 DECLARE
-    home         text := quote_ident(
+    target       text := quote_ident(
         coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
     keeps_newer  boolean := coalesce(nullif(current_setting('inbox_install.keep_newer', true), ''), 'off');
     this_version integer[] := string_to_array('@CARGO_VERSION@', '.');
@@ -17,29 +17,29 @@ DECLARE
 BEGIN
     -- The instances of a service may all install at their start.
     PERFORM pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtext('sequential_inbox'));
-    IF home IS NULL OR translate(home, '''$%' || chr(92), '') <> home THEN
+    IF target IS NULL OR translate(target, '''$%' || chr(92), '') <> target THEN
         RAISE invalid_schema_name USING
             MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign, percent sign or backslash',
             HINT = 'Choose one with SET inbox_install.schema = ''inbox''.';
     ELSIF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox') THEN
         SELECT substring(e.extversion FROM '^[0-9.]+') INTO installed
-        FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(home);
+        FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(target);
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
         END IF;
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
             HINT = 'Use the extension. It contains everything that this file installs.';
-    ELSIF to_regnamespace(home) IS NULL THEN
-        EXECUTE 'CREATE SCHEMA ' || home;
-    ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
-        EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
+    ELSIF to_regnamespace(target) IS NULL THEN
+        EXECUTE 'CREATE SCHEMA ' || target;
+    ELSIF to_regprocedure(target || '.inbox_version()') IS NOT NULL THEN
+        EXECUTE format('SELECT %s.inbox_version()', target) INTO installed;
         -- Installing the same version again would lock the tables, and could deadlock with running consumers.
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
         ELSIF string_to_array(installed, '.')::integer[] > this_version THEN
             RAISE object_not_in_prerequisite_state USING
-                MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
+                MESSAGE = format('the schema %s has the newer version %s of the inbox', target, installed),
                 DETAIL = 'This file has version @CARGO_VERSION@.',
                 HINT = 'Run the file of that version.';
         END IF;
@@ -48,8 +48,8 @@ BEGIN
     PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
     SELECT string_agg(c.relnamespace::regnamespace::text, ', ' ORDER BY c.oid) INTO others
     FROM pg_class c WHERE c.relname = 'inbox_claim_ring';
-    IF others IS NOT NULL AND to_regclass(home || '.inbox_claim_ring') IS NULL THEN
-        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', home, others USING
+    IF others IS NOT NULL AND to_regclass(target || '.inbox_claim_ring') IS NULL THEN
+        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', target, others USING
             DETAIL = 'Inboxes do not share their claims.',
             HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema before you run this file.';
     END IF;
@@ -65,7 +65,7 @@ BEGIN
 @include sql/standalone.list
 @include sql/standalone/access.sql
 @include sql/upgrade/rows.sql
-$script$, '@extschema@', home),
+$script$, '@extschema@', target),
 replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))
     LOOP

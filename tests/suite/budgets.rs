@@ -86,9 +86,9 @@ fn a_warm_session_runs_few_statements() {
         measure(edition, |database, excess| {
             let session = &mut Session::new(database);
             for (consumer, budgets) in [
-                ("plain", [2, 9]),
-                ("arrival", [2, 12]),
-                ("position", [4, 18]),
+                ("plain", [2, 8]),
+                ("arrival", [2, 9]),
+                ("position", [4, 13]),
             ] {
                 (1..10).for_each(|n| process(session, &message(consumer, "c", n)));
                 let used = growth(session, NESTED_STATEMENTS, |it| {

@@ -1,6 +1,8 @@
-//! Runs a test with the extension and with `inbox.sql`.
+//! Runs a test with the extension and with `inbox.sql`. If the variable `GENERAL_PATH` is set, it only runs with `inbox.sql`,
+//! whose ordinary path is turned off.
 
 use std::{
+    env,
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicU32, Ordering},
@@ -20,10 +22,18 @@ pub enum Edition {
 /// For a test that needs both at once.
 pub const EDITIONS: [Edition; 2] = [Edition::Extension, Edition::InboxSql];
 
+fn tests_general_path() -> bool {
+    env::var_os("GENERAL_PATH").is_some()
+}
+
 /// Runs a test for each edition, in a thread whose name a failure shows.
 pub fn in_both_editions(test: impl Fn(Edition) + Sync) {
     let name = thread::current().name().unwrap_or_default().to_owned();
-    let failed = EDITIONS.into_iter().filter(|&edition| {
+    let editions = match tests_general_path() {
+        true => &[Edition::InboxSql][..],
+        false => &EDITIONS,
+    };
+    let failed = editions.iter().copied().filter(|&edition| {
         let thread = thread::Builder::new().name(format!("{name} ({edition:?})"));
         thread::scope(|scope| {
             let running = thread.spawn_scoped(scope, || test(edition));
@@ -69,6 +79,9 @@ impl Edition {
             cluster.createdb(name).unwrap();
             let template = Database::named(cluster, name);
             template.execute(self.installation());
+            if tests_general_path() {
+                template.execute(include_str!("../support/general_path.sql"));
+            }
             template.execute("CREATE TABLE ledger (entry text)");
         }
     }

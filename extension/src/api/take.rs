@@ -1,4 +1,4 @@
-//! `inbox_take`, for a new message that may run now, and for the head of a line. `sql/protocol/delivery.sql` has the rules, and
+//! `inbox_take`, for a new message that may run now, and for the head of a line. `sql/protocol/ordinary.sql` is its twin, and
 //! `_inbox_take_message()` gets every other call.
 
 use pgrx::fcinfo::{pg_getarg, pg_getarg_datum};

@@ -85,6 +85,18 @@ fn both_editions_treat_ordinary_traffic_alike() {
     assert!(summary.compiled_percent() > 50, "{summary:?}");
 }
 
+#[test]
+fn the_ordinary_path_has_the_results_of_the_general_path() {
+    let folder = tempfile::tempdir().unwrap();
+    let general = folder.path().join("general.sql");
+    let turn_off = include_str!("../../support/general_path.sql");
+    fs::write(&general, fs::read_to_string(INBOX_SQL).unwrap() + turn_off).unwrap();
+
+    let summary = run(40, INBOX_SQL.into(), Some(Installation::File(general)));
+    let violations = violations(&summary);
+    assert!(violations.is_empty(), "{violations}");
+}
+
 /// Each fault shows in only one way. The traffic must reach it, and the report must be short.
 #[test]
 fn a_planted_difference_is_found() {

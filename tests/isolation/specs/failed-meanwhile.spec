@@ -2,6 +2,7 @@
 
 setup { CALL start_again(); }
 setup { DO $$ BEGIN PERFORM inbox_declare_sequence('line', ordering => 'arrival'); END $$; }
+setup { DO $$ BEGIN PERFORM inbox_declare_sequence('numbers', ordering => 'position'); END $$; }
 
 session failing
 step f_begin        { BEGIN; }
@@ -14,6 +15,7 @@ step f_lock_record  { SELECT FROM sequenced_message FOR UPDATE; }
 step f_in_context   { SELECT inbox_record_failure('line', 'm1', 'k', 'p', 'broken', backoff => '1 hour'); }
 step f_no_payload   { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'elsewhere')); }
 step f_invalid      { SELECT inbox_record_failure('line', 'm1', '', 'p', 'broken'); }
+step f_no_position  { SELECT inbox_record_failure('numbers', 'm1', 'k', 'p', "position" => 0); }
 step f_take         { SELECT inbox_take('line', 'm1', 'k', 'p'); }
 step f_commit       { COMMIT; }
 step f_rollback     { ROLLBACK; }
@@ -24,6 +26,8 @@ step t_no_context   { SELECT inbox_take('line', 'm1', NULL, 'p'), inbox_done(); 
 step t_retry        { SELECT inbox_take('line', 'm0', 'k'), inbox_done(); }
 step t_take         { SELECT inbox_take('line', 'm1', 'k', 'p'), inbox_done(); }
 step t_batch        { SELECT inbox_take_batch('line', ARRAY['m1'], ARRAY['k'], ARRAY['p']::bytea[]), inbox_done(); }
+step t_first        { SELECT inbox_take('numbers', 'm1', 'k', 'p', "position" => 1), inbox_done(); }
+step t_put          { SELECT inbox_put('line', 'm1', 'k', 'p'); }
 step t_stored       { SELECT idempotence_id, context_id, status, waits_for = ARRAY['the next poll'] AS has_no_place FROM inbox_messages ORDER BY 1; }
 
 session neighbour
@@ -61,3 +65,10 @@ permutation f_begin f_no_payload t_take n_fail n_lock f_commit n_rollback t_stor
 
 # If it knew of its stored copy from the start, it gives the claim back and waits for the line instead.
 permutation f_invalid f_begin f_take t_take n_fail n_lock f_rollback n_rollback t_stored n_poll
+
+# A valid delivery replaces an invalid one that has become a dead letter during the wait, as it would have afterwards.
+permutation f_begin f_no_position t_first f_commit t_stored
+permutation f_begin f_invalid t_take f_commit t_stored
+
+# A put cannot replace such a failure while a handler has the line.
+permutation n_fail f_begin f_no_payload n_lock t_put f_commit n_rollback t_put t_stored

@@ -36,9 +36,9 @@ SELECT inbox_take_batch('ba_numbers', '{1,2}', '{k,k}', '{p,p}', positions => '{
 SELECT inbox_take_batch('ba_steps', '{1,1,2}', '{k,k,l}', '{p,p,p}', '{ba_a,ba_b,ba_a}'),
     inbox_put_batch('ba_steps', '{2,3}', '{l,m}', '{p,p}', '{ba_b,ba_b}');
 SELECT decision, released FROM inbox_receive_batch('{ba_line,ba_line}', '{9,10}', '{k,k}');
-SELECT count(*) AS single_calls FROM pg_stat_xact_user_functions WHERE funcname IN ('_inbox_screen', '_inbox_receive');
+SELECT count(*) AS single_calls FROM pg_stat_xact_user_functions WHERE funcname IN ('_inbox_deliver', '_inbox_receive');
 SELECT inbox_take_batch('ba_line', '{11,11,12}', '{k,k,l}', '{p,p,p}'), inbox_done();
-SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = '_inbox_screen';
+SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = '_inbox_deliver';
 COMMIT;
 -- Only the messages at the front of a line are a run.
 BEGIN;

@@ -1,0 +1,8 @@
+-- Turns the ordinary path off. Run it after inbox.sql. All tests of the rules must pass with the general path alone.
+CREATE OR REPLACE FUNCTION _inbox_ordinary_path(
+    intent text, declared sequence_type, context text, message sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$ BEGIN RETURN 'undecided'; END $$;
+
+-- This fails if the statement above has added an overload instead.
+DO $$ BEGIN PERFORM '_inbox_ordinary_path'::regproc; END $$;
