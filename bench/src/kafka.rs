@@ -13,7 +13,7 @@ use throwaway_broker::kafka::{Boot, Kafka};
 use crate::{
     compare::{median_ratio, quantile, turns},
     server::Server,
-    workload,
+    workload::{self, EXTENSION, INBOX_SQL},
 };
 
 /// The topic and the label of each side. The first is the baseline.
@@ -26,8 +26,6 @@ const RATE: usize = 1400;
 const JVM: [&str; 3] = ["-XX:+UseSerialGC", "-Xms512m", "-Xmx512m"];
 
 const SET_UP: &str = "
-CREATE SCHEMA inbox;
-CREATE EXTENSION sequential_inbox SCHEMA inbox;
 SELECT inbox.inbox_declare_sequence('arrival', ordering => 'arrival');
 CREATE TABLE seen (consumer text, id text, at timestamptz DEFAULT now(), PRIMARY KEY (consumer, id));
 CREATE TABLE effect (serial bigserial, context text, number bigint);
@@ -54,9 +52,9 @@ struct Service {
 }
 
 impl Service {
-    fn start(server: &Server, broker: &Kafka) -> anyhow::Result<Self> {
+    fn start(server: &Server, database: &str, broker: &Kafka) -> anyhow::Result<Self> {
         let url = format!(
-            "jdbc:postgresql://127.0.0.1:{}/kafka?user=postgres",
+            "jdbc:postgresql://127.0.0.1:{}/{database}?user=postgres",
             server.cluster.port()
         );
         let process = Boot::Four
@@ -100,11 +98,29 @@ impl Drop for Service {
 }
 
 pub(crate) fn spring_service(server: &Server) -> anyhow::Result<String> {
-    server.cluster.createdb("kafka")?;
-    let mut session = server.connect_to("kafka")?;
+    let mut table = format!(
+        "\n| edition | | backlog, messages/s | ratio | p95 at {RATE} messages/s |\n|---|---|--:|--:|--:|\n"
+    );
+    table += &rows(server, "kafka_extension", "extension", EXTENSION)?;
+    table += &rows(server, "kafka_file", "`inbox.sql`", INBOX_SQL)?;
+    Ok(table)
+}
+
+/// Measures one edition with a broker and a service of its own, so it also has its own baseline.
+fn rows(
+    server: &Server,
+    database: &str,
+    edition: &str,
+    installation: &str,
+) -> anyhow::Result<String> {
+    server.cluster.createdb(database)?;
+    let mut session = server.connect_to(database)?;
+    session.execute("CREATE SCHEMA inbox; SET search_path = inbox")?;
+    session.execute(installation)?;
+    session.execute("RESET search_path")?;
     session.execute(SET_UP)?;
     let broker = Kafka::start(&JVM)?;
-    let mut service = Service::start(server, &broker)?;
+    let mut service = Service::start(server, database, &broker)?;
 
     let (rounds, backlog, steady) = if server.is_quick {
         (1, 200, 200)
@@ -124,14 +140,12 @@ pub(crate) fn spring_service(server: &Server) -> anyhow::Result<String> {
     workload::verify(&mut session, service.sent)?;
 
     let ratios: Vec<_> = rates.iter().map(|it| median_ratio(it, &rates[0])).collect();
-    let mut table = format!(
-        "\n| | backlog, messages/s | ratio | p95 at {RATE} messages/s |\n|---|--:|--:|--:|\n"
-    );
+    let mut table = String::new();
     for (side, (_, label)) in SIDES.iter().enumerate() {
         let [rate, p95] = [&mut rates, &mut latencies].map(|it| quantile(&mut it[side], 0.5));
         writeln!(
             table,
-            "| {label} | {rate:.0} | {:.2} | {p95:.0} ms |",
+            "| {edition} | {label} | {rate:.0} | {:.2} | {p95:.0} ms |",
             ratios[side]
         )?;
     }
