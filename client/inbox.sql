@@ -7317,7 +7317,7 @@ BEGIN
     IF @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
         -- The second look: the transaction that had the lock may have used the position, or stored a message.
         UPDATE @extschema@.sequence_instance i SET next_position = place + 1
-        WHERE i.id = instance AND (i.state = 'OPEN' AND i.next_position = place AND i.processed_ahead = '{}') IS TRUE
+        WHERE i.id = instance AND i.next_position = place AND i.processed_ahead = '{}'
           AND (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance LIMIT 1) IS NULL
           AND (SELECT true FROM @extschema@.sequenced_message m
                WHERE m.message_type = type AND m.idempotence_id = key LIMIT 1) IS NULL;
