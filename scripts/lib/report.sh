@@ -53,7 +53,7 @@ summarize() {
     local passed failed
     heading "Postgres $PG, after $SECONDS s"
     cat "$logs/problems" 2>/dev/null || true
-    grep -hs '^skipped: ' "$logs"/*.log || true
+    grep -hs '^skipped: ' "$logs"/*.log | sort -u || true
     read -r passed failed < <(awk '{ ok += $1; bad += $2 } END { print ok, bad }' "$logs/counts")
     say "$passed passed, $failed failed"
     [ "$failed" = 0 ]

@@ -1,10 +1,16 @@
 //! The collation of an argument changes no result. PL/pgSQL passes it on to all text variables.
 
+use std::io::{Write, stderr};
+
 use crate::editions::{Edition, in_both_editions};
 
 /// `loose` ignores case and punctuation, so it finds `m` equal to `M`, and `-` empty.
+const LOOSE: &str = "CREATE COLLATION loose (provider = icu, locale = 'und-u-ka-shifted-ks-level1', deterministic = false)";
+
+/// conda-forge's PostgreSQL 16 has no ICU. This one at least conflicts with `POSIX`.
+const LOOSE_WITHOUT_ICU: &str = r#"CREATE COLLATION loose FROM "C""#;
+
 const DOMAINS: &str = r#"
-    CREATE COLLATION loose (provider = icu, locale = 'und-u-ka-shifted-ks-level1', deterministic = false);
     CREATE DOMAIN usual AS text;
     CREATE DOMAIN usual_list AS text[];
     CREATE DOMAIN posix AS text COLLATE "POSIX";
@@ -61,9 +67,20 @@ const CALLS: &str = r#"
     SELECT name, type, idempotence_id, context_id, status, attempts, last_error FROM inbox_messages ORDER BY id
     SELECT * FROM inbox_check()"#;
 
+fn loose_collation(edition: Edition) -> &'static str {
+    let icu = "SELECT collname FROM pg_collation WHERE collname = 'und-x-icu'";
+    if !edition.session(&[]).rows(icu).is_empty() {
+        return LOOSE;
+    }
+    // The test harness would hide the output of `eprintln!`.
+    let note = "\nskipped: nondeterministic collations, because this PostgreSQL has no ICU\n";
+    stderr().write_all(note.as_bytes()).unwrap();
+    LOOSE_WITHOUT_ICU
+}
+
 /// Returns the result of each call. Its arguments have these domains in turn.
-fn results(edition: Edition, domains: &[&str]) -> Vec<String> {
-    let mut session = edition.session(&[DOMAINS]);
+fn results(edition: Edition, loose: &str, domains: &[&str]) -> Vec<String> {
+    let mut session = edition.session(&[loose, DOMAINS]);
     let run = |call: &str| {
         let casts = domains.iter().cycle();
         let cast = |(part, domain): (&str, &&str)| part.replace('@', &format!("::{domain}"));
@@ -79,7 +96,8 @@ fn results(edition: Edition, domains: &[&str]) -> Vec<String> {
 #[test]
 fn the_collation_of_an_argument_changes_no_result() {
     in_both_editions(|edition| {
-        let expected = results(edition, &["usual"]);
+        let loose = loose_collation(edition);
+        let expected = results(edition, loose, &["usual"]);
         let errors: Vec<_> = expected.iter().filter(|it| it.contains("ERROR")).collect();
         assert_eq!(
             errors.len(),
@@ -87,7 +105,7 @@ fn the_collation_of_an_argument_changes_no_result() {
             "ARRIVAL, a second type, MONITOR: {errors:#?}"
         );
         for domains in [&["posix"][..], &["loose"], &["posix", "loose"]] {
-            let mut found = results(edition, domains);
+            let mut found = results(edition, loose, domains);
             found.retain(|result| !expected.contains(result));
             assert!(found.is_empty(), "{domains:?}: {found:#?}");
         }
