@@ -25,9 +25,12 @@ SELECT more FROM inbox_housekeeping();
 SELECT f.ctid, substring(page FOR 8) = timestamptz_send(sealed_at) AS is_current, substring(page FROM 9 FOR 8), length(page) BETWEEN 5000 AND 8000 AS is_full
 FROM _inbox_filter f, inbox_claim_ring;
 SELECT claim_all();
+-- Between transactions, the session may report its counters and reset them.
+BEGIN;
 SELECT scans_of_sealed_claims() AS scans \gset
 SELECT inbox_claim('filter', 'new'), inbox_claim_batch('filter', '{new, newer}'), scans_of_sealed_claims() - :scans AS scans;
 SELECT inbox_claim('filter', '1'), scans_of_sealed_claims() > :scans AS is_scanned;
+COMMIT;
 
 -- After the next rotation, this filter does not count any more. The next one has the claims of both sealed tables.
 CALL rotate();
