@@ -20,7 +20,7 @@
     <dependency>
       <groupId>sequential-inbox</groupId>
       <artifactId>sequential-inbox-spring-boot-starter</artifactId>
-      <version>0.7.0</version>
+      <version>0.8.0</version>
     </dependency>
   </dependencies>
 </project>
