@@ -6,21 +6,14 @@ logs=$target/test/$feature
 rm -rf "$logs"
 mkdir -p "$logs"
 
-# run NAME COMMAND…: runs a check or a suite. Counts the tests that cargo, pg_regress and our own scripts report in their last
-# lines.
+# run NAME COMMAND…: runs a check or a suite, and counts the tests that it reports.
 run() {
     local name=$1 log=$logs/${1//[ \/]/-}.log status=0 ok bad
     shift
     heading "$name"
     local start=$SECONDS
     "$@" 2>&1 | tee "$log" || status=$?
-    read -r ok bad < <(awk '
-        /^test result: / { ok += $4; bad += $6 + $8 }
-        /^#? ?All [0-9]+ tests passed/ { sub(/^# */, ""); ok += $2 }
-        /^#? ?[0-9]+ of [0-9]+ tests failed/ { sub(/^# */, ""); bad += $1; ok += $3 - $1 }
-        /^ok / && !/ - / { ok++ }
-        /^not ok / && !/ - / { bad++ }
-        END { print ok + 0, bad + 0 }' "$log")
+    read -r ok bad < <(awk -f "$root/scripts/lib/count-tests.awk" "$log")
     [ "$status" = 0 ] || [ "$bad" != 0 ] || bad=1
     if [ "${must_test:-no}" = yes ] && [ $((ok + bad)) = 0 ]; then
         say "no test has run" | tee -a "$log"
