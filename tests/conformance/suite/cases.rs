@@ -1,6 +1,6 @@
 //! The cases that every example must pass. Each message must have exactly one effect, in order, or be a visible dead letter.
 
-use std::{mem, slice, thread};
+use std::{slice, thread};
 
 use inbox_test_support::wait_for;
 
@@ -37,7 +37,7 @@ pub fn recover(run: &mut Run, consumer: &str, fault: &str, expected_calls: i32) 
     run.plan(&messages[0], fault, 1);
     run.deliver(&messages);
     run.expect(consumer, &messages);
-    assert_eq!(run.calls(), expected_calls);
+    run.expect_calls(expected_calls);
 }
 
 pub fn handler_fails_once(run: &mut Run, consumer: &str) {
@@ -63,7 +63,7 @@ pub fn failures_are_logged(run: &mut Run, consumer: &str) {
         run.plan(&message, "raise", 1);
         run.deliver(slice::from_ref(&message));
         run.expect(consumer, &[message]);
-        let log = run.driver.process.log_with(&format!("{context}/1"));
+        let log = run.driver.process.has_logged(&format!("{context}/1"), 1);
         assert!(!log.contains("top-secret"), "the log has the payload");
     }
 }
@@ -77,7 +77,7 @@ pub fn handler_always_fails(run: &mut Run, consumer: &str) {
     run.expect(consumer, &[free, &healthy].concat());
     run.deliver(&messages);
     run.expect(consumer, &[]);
-    assert_eq!(run.calls(), MAX_ATTEMPTS);
+    run.expect_calls(MAX_ATTEMPTS);
     run.resolve_dead_letter(&messages[0], "the handler failed", "inbox_retry");
     run.expect(consumer, held_back);
 }
@@ -89,12 +89,12 @@ pub fn serialization_failure(run: &mut Run, consumer: &str) {
     run.plan(&messages[0], "serialization", FREE_CONFLICTS);
     run.deliver(&messages);
     run.expect(consumer, &messages);
-    assert_eq!(run.calls(), FREE_CONFLICTS + 1);
+    run.expect_calls(FREE_CONFLICTS + 1);
 }
 
 pub fn autocommit(run: &mut Run, consumer: &str) {
     let messages = steps(consumer, "autocommit");
-    let answer = run.driver.ask("autocommit", &messages[0]).unwrap();
+    let answer = run.answer("autocommit", &messages[0]);
     assert!(
         answer.starts_with("error") && answer.contains("inbox_done"),
         "{answer}"
@@ -149,7 +149,7 @@ pub fn another_service(run: &mut Run, consumer: &str) {
 /// A client with one connection needs a redelivery. The others record the failure on a new one.
 pub fn expect_lost_connection(run: &mut Run) {
     let is_interrupted = run.example.has(Trait::OneConnection);
-    assert_eq!(mem::take(&mut run.interruptions), u32::from(is_interrupted));
+    run.expect_interruptions(u32::from(is_interrupted));
 }
 
 pub fn killed_connection(run: &mut Run, consumer: &str) {
@@ -163,6 +163,8 @@ pub fn killed_idle_connections(run: &mut Run, consumer: &str) {
     run.kill_connections();
     recover(run, consumer, "none", 1);
     run.interruptions = 0;
+    // Its pool could keep a dead connection for the next case.
+    run.driver.process.kill();
 }
 
 /// The transaction commits, but the example only sees its connection break.
@@ -180,7 +182,7 @@ pub fn unknown_commit(run: &mut Run, consumer: &str) {
 
 pub fn killed_process(run: &mut Run, consumer: &str) {
     recover(run, consumer, "crash", 2);
-    assert_eq!(mem::take(&mut run.interruptions), 1);
+    run.expect_interruptions(1);
 }
 
 /// One poll leases both contexts. A crash that counted against the bystander would dead-letter it.
@@ -192,11 +194,8 @@ pub fn stored_message_kills_its_process(run: &mut Run, consumer: &str) {
     run.plan(&messages[0], "crash", i32::MAX);
     run.deliver(&messages[1..]);
     run.expect(consumer, &[bystander]);
-    assert_eq!(
-        mem::take(&mut run.interruptions),
-        2,
-        "once in a batch, once alone"
-    );
+    // Once in a batch, and once alone.
+    run.expect_interruptions(2);
     run.resolve_dead_letter(&messages[0], "lease", "inbox_skip");
     run.expect(consumer, &messages[1..]);
 }

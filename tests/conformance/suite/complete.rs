@@ -19,22 +19,22 @@ pub fn outcomes(run: &mut Run, consumer: &str) {
     ] {
         let [message, ..] = steps(consumer, &format!("outcome-{fault}"));
         run.plan(&message, fault, 1);
-        assert_eq!(run.outcome("deliver", &message), outcome);
-        assert_eq!(run.outcome("deliver", &message), "not_taken");
+        run.expect_outcome("deliver", &message, outcome);
+        run.expect_outcome("deliver", &message, "not_taken");
         run.expect(consumer, &[message]);
     }
     let [mut invalid, ..] = steps(consumer, "outcome-invalid");
     invalid.id = Some(String::new());
-    assert_eq!(run.outcome("deliver", &invalid), "dead_letter");
+    run.expect_outcome("deliver", &invalid, "dead_letter");
     run.resolve_dead_letter(&invalid, "id must not be", "inbox_skip");
 }
 
 fn expect_permanent(run: &mut Run, consumer: &str, fault: &str, reason: &str) {
     let [message, ..] = steps(consumer, fault);
     run.plan(&message, fault, i32::MAX);
-    assert_eq!(run.outcome("deliver", &message), "dead_letter");
+    run.expect_outcome("deliver", &message, "dead_letter");
     run.expect(consumer, &[]);
-    assert_eq!(run.calls(), 1);
+    run.expect_calls(1);
     run.resolve_dead_letter(&message, reason, "inbox_skip");
 }
 
@@ -64,7 +64,7 @@ pub fn expect_postponed(run: &mut Run, consumer: &str, fault: &str, delay: &str)
         run.skip_backoff();
     }
     run.expect(consumer, &[message]);
-    assert_eq!(run.calls(), 3);
+    run.expect_calls(3);
 }
 
 pub const AN_HOUR: &str = "BETWEEN '50 min' AND '1 hour'";
@@ -81,7 +81,7 @@ pub fn wrapped_deadlock(run: &mut Run, consumer: &str) {
     run.store_with_one_attempt_left(&message);
     run.plan(&message, "wrapped_deadlock", FREE_CONFLICTS);
     run.expect(consumer, &[message]);
-    assert_eq!(run.calls(), FREE_CONFLICTS + 1);
+    run.expect_calls(FREE_CONFLICTS + 1);
 }
 
 pub fn error_has_its_causes(run: &mut Run, consumer: &str) {
@@ -116,7 +116,7 @@ pub fn passes_a_polled_message_on(run: &mut Run, consumer: &str) {
     run.plan(&message, "pass_on", 1);
     run.put(&message);
     run.expect(consumer, &[message]);
-    assert_eq!(run.calls(), 1);
+    run.expect_calls(1);
     run.expect(&copy.consumer, slice::from_ref(&copy));
 }
 

@@ -176,6 +176,13 @@ impl Driver {
         }
     }
 
+    /// Replaces its process by one with these environment variables.
+    pub fn restart(&mut self, variables: &[(&str, String)]) {
+        self.process.kill();
+        self.command.envs(variables.iter().cloned());
+        self.process = Process::start(&mut self.command);
+    }
+
     /// Returns the answer. If the driver dies instead, restarts it and returns `None`.
     pub fn ask(&mut self, command: &str, message: &Message) -> Option<String> {
         let mut line = format!("{command} {}", message.encode());
@@ -184,7 +191,7 @@ impl Driver {
         }
         let answer = self.process.ask(&line);
         if answer.is_none() {
-            self.process = Process::start(&mut self.command);
+            self.restart(&[]);
         }
         answer
     }

@@ -23,7 +23,7 @@ pub fn panic(run: &mut Run, consumer: &str) {
 /// The client may refuse such a handler, or record a failure.
 pub fn body_has_not_run(run: &mut Run, consumer: &str) {
     let [message, ..] = steps(consumer, "lazy-handler");
-    let answer = run.driver.ask("deliver_lazy", &message).unwrap();
+    let answer = run.answer("deliver_lazy", &message);
     assert!(
         answer.starts_with("error") || answer == "ok retry",
         "{answer}"
@@ -40,10 +40,10 @@ pub fn kept_connection(run: &mut Run, consumer: &str) {
         let [next, ..] = steps(consumer, &format!("next-{fault}"));
         run.plan(&keeper, fault, 1);
         run.deliver(slice::from_ref(&keeper));
-        let answer = run.driver.ask("late", &keeper).unwrap();
+        let answer = run.answer("late", &keeper);
         assert!(answer.starts_with("error"), "{answer}");
         run.plan(&next, "late", 1);
-        assert_eq!(run.outcome("deliver", &next), "processed");
+        run.expect_outcome("deliver", &next, "processed");
         run.expect(consumer, &[keeper, next]);
     }
 }

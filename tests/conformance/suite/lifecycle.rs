@@ -25,14 +25,16 @@ pub fn timeout(example: Example, edition: Edition) {
 
     let stalled = [first("stalled")];
     run.plan(&stalled[0], "stall", 1);
-    assert_eq!(run.outcome("deliver", &stalled[0]), "retry");
+    run.expect_outcome("deliver", &stalled[0], "retry");
     expect_a_recorded_timeout(run);
     until(run, &format!("NOT EXISTS (SELECT {STALLED})"));
     if example.has(Trait::Cancellation) {
-        run.driver.process.log_with("the handler was cancelled");
+        run.driver
+            .process
+            .has_logged("the handler was cancelled", 1);
     }
     run.insist("release", &stalled[0]);
-    run.driver.process.log_with("the handler has ended");
+    run.driver.process.has_logged("the handler has ended", 1);
     run.expect(CONSUMER, &stalled);
 
     for is_worker in [false, true] {
@@ -42,14 +44,14 @@ pub fn timeout(example: Example, edition: Edition) {
             store(run, &blocked, 0);
             work::start(run, "work");
         } else {
-            assert_eq!(run.outcome("deliver", &blocked[0]), "retry");
+            run.expect_outcome("deliver", &blocked[0], "retry");
         }
         expect_a_recorded_timeout(run);
         until_waiting(run, HANDLERS, 0);
         work::unlock(run, HANDLERS);
         run.expect(CONSUMER, &blocked);
     }
-    assert_eq!(run.interruptions, 0);
+    run.expect_interruptions(0);
 }
 
 /// `CREATE EXTENSION` needs a schema that exists, whereas `inbox.sql` would create it.
@@ -73,7 +75,7 @@ pub fn a_second_signal_ends_the_process(example: Example, edition: Edition) {
     until(run, &format!("EXISTS (SELECT {STALLED})"));
     let process = &mut run.driver.process;
     process.signal("INT");
-    process.log_with("stopping");
+    process.has_logged("stopping", 1);
     process.signal("INT");
     assert!(!process.succeeds());
 }
@@ -111,9 +113,9 @@ pub fn installs_into_any_schema_and_keeps_a_newer_inbox(example: Example, editio
 
     let messages = steps("plain", "odd-schema");
     run.plan(&messages[0], "raise", 1);
-    assert_eq!(run.outcome("deliver", &messages[0]), "retry");
+    run.expect_outcome("deliver", &messages[0], "retry");
     run.plan(&messages[1], "postpone", 1);
-    assert_eq!(run.outcome("deliver", &messages[1]), "postponed");
+    run.expect_outcome("deliver", &messages[1], "postponed");
     run.execute(&format!(
         "UPDATE {schema}.sequenced_message SET next_attempt_at = now()"
     ));
@@ -136,7 +138,7 @@ pub fn installs_into_any_schema_and_keeps_a_newer_inbox(example: Example, editio
     let [message, ..] = steps("plain", "newer");
     run.deliver(slice::from_ref(&message));
     run.expect_effects(&[message]);
-    assert_eq!(run.interruptions, 0);
+    run.expect_interruptions(0);
 }
 
 fn expect_install_to_change_nothing(run: &mut Run) {

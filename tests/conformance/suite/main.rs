@@ -12,6 +12,7 @@ mod message;
 mod nats;
 mod pooler;
 mod process;
+mod report;
 mod rules;
 mod run;
 mod server;
@@ -23,13 +24,8 @@ mod work;
 use driver::{Driver, Example};
 use inbox_test_support::Database;
 use message::Message;
-use rules::{processes, workers};
-use run::Run;
+use rules::{calls, processes, workers};
 use server::{Edition, INBOX_SQL, cluster};
-
-fn calls(example: Example, edition: Edition) {
-    rules::check_calls(&mut Run::new(example, edition, cluster().port()));
-}
 
 /// Makes a test of each check for each edition, such as `django::calls::with_inbox_sql`.
 macro_rules! conformance {

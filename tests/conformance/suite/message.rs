@@ -1,9 +1,11 @@
 //! The messages that the suite delivers.
 
+use std::fmt;
+
 /// A plain consumer, and the sequences of setup.sql.
 pub const CONSUMERS: [&str; 4] = ["plain", "arrival", "position", "conditions"];
 
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Message {
     pub consumer: String,
     pub id: Option<String>,
@@ -49,5 +51,28 @@ impl Message {
         ]
         .map(|field| field.map_or("-".into(), hex))
         .join(" ")
+    }
+}
+
+/// Shows the fields that are not NULL, with bytes as text, and only the start of a long value.
+impl fmt::Debug for Message {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = |it: &Option<String>| it.as_ref().map(|it| it.escape_debug().to_string());
+        let bytes = |it: &Option<Vec<u8>>| it.as_ref().map(|it| it.escape_ascii().to_string());
+        write!(formatter, "{{consumer: {}", self.consumer)?;
+        for (name, value) in [
+            ("id", text(&self.id)),
+            ("context", text(&self.context)),
+            ("payload", bytes(&self.payload)),
+            ("type", text(&self.kind)),
+            ("position", self.position.map(|it| it.to_string())),
+            ("headers", self.headers.clone()),
+            ("key", bytes(&self.key)),
+        ] {
+            if let Some(value) = value {
+                write!(formatter, ", {name}: '{value:.200}'")?;
+            }
+        }
+        write!(formatter, "}}")
     }
 }

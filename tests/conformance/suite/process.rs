@@ -7,28 +7,36 @@ use std::{
         Arc, Mutex,
         mpsc::{Receiver, RecvTimeoutError, channel},
     },
-    thread,
-    time::Duration,
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
 };
 
 use inbox_test_support::wait_for;
 
 /// Only a failing test waits that long.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+/// The patience for what should have happened already, and is at most on its way.
+pub const GRACE: Duration = Duration::from_secs(15);
+/// The time between two looks.
+pub const PAUSE: Duration = Duration::from_millis(10);
 
 pub struct Process {
     child: Child,
     output: Receiver<String>,
     log: Arc<Mutex<String>>,
+    log_reader: JoinHandle<()>,
 }
 
-fn forward(pipe: impl Read + Send + 'static, to: impl FnMut(String) + Send + 'static) {
+fn forward(
+    pipe: impl Read + Send + 'static,
+    to: impl FnMut(String) + Send + 'static,
+) -> JoinHandle<()> {
     thread::spawn(|| {
-        BufReader::new(pipe)
-            .lines()
-            .map_while(Result::ok)
+        let lines = BufReader::new(pipe).split(b'\n').map_while(Result::ok);
+        lines
+            .map(|line| String::from_utf8_lossy(&line).into_owned())
             .for_each(to)
-    });
+    })
 }
 
 impl Process {
@@ -47,11 +55,18 @@ impl Process {
         });
         let log = Arc::<Mutex<String>>::default();
         let writer = log.clone();
-        forward(child.stderr.take().unwrap(), move |line| {
-            eprintln!("    {line}");
+        // Cases that run at once have threads with their names.
+        let owner = thread::current().name().unwrap_or_default().to_owned();
+        let log_reader = forward(child.stderr.take().unwrap(), move |line| {
+            eprintln!("    {owner} | {line}");
             writer.lock().unwrap().extend([&line, "\n"]);
         });
-        Self { child, output, log }
+        Self {
+            child,
+            output,
+            log,
+            log_reader,
+        }
     }
 
     /// Waits until its standard error contains the text, and returns all of it.
@@ -60,10 +75,39 @@ impl Process {
     }
 
     pub fn log_with_times(&self, text: &str, times: usize) -> String {
-        wait_for(&format!("{text:?} in the log"), || {
-            let log = self.log.lock().unwrap();
-            (log.matches(text).count() >= times).then(|| log.clone())
-        })
+        self.wait_for_log(text, times, PATIENCE)
+    }
+
+    /// Does the same for a text whose cause is over, so that a miss shows sooner.
+    pub fn has_logged(&self, text: &str, times: usize) -> String {
+        self.wait_for_log(text, times, GRACE)
+    }
+
+    fn wait_for_log(&self, text: &str, times: usize, patience: Duration) -> String {
+        let start = Instant::now();
+        loop {
+            let is_complete = self.log_reader.is_finished();
+            let log = self.log.lock().unwrap().clone();
+            let found = log.matches(text).count();
+            if found >= times {
+                return log;
+            }
+            assert!(
+                !is_complete && start.elapsed() < patience,
+                "the driver's standard error has {text:?} {found} times instead of {times}"
+            );
+            thread::sleep(PAUSE);
+        }
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_none()
+    }
+
+    pub fn kill(&mut self) {
+        // It may have ended by itself.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 
     pub fn signal(&self, name: &str) {
@@ -85,7 +129,10 @@ impl Process {
     /// Returns `None` if the process has ended.
     pub fn read_line(&self) -> Option<String> {
         let line = self.output.recv_timeout(PATIENCE);
-        assert_ne!(line, Err(RecvTimeoutError::Timeout), "the process hangs");
+        assert!(
+            line != Err(RecvTimeoutError::Timeout),
+            "the process has neither answered nor ended within {PATIENCE:?}"
+        );
         line.ok()
     }
 
@@ -98,8 +145,6 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }

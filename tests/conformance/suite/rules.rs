@@ -1,23 +1,32 @@
 //! The cases for each rule of docs/clients.md, and the clients to which they apply.
 
-use std::{collections::BTreeSet, env};
+use std::{
+    collections::BTreeSet,
+    env,
+    sync::{Condvar, Mutex},
+    thread,
+};
+
+use inbox_test_support::Database;
 
 use crate::{
     cases, complete,
     driver::{Example, Trait, Trait::*},
     handlers, lifecycle,
     message::CONSUMERS,
+    report::{MANUAL, Report},
     run::Run,
     server::{Edition, cluster},
     values, work,
 };
 
+/// A case that fails, or that ends the shared process, leaves a new process and a new database to the next one.
 enum Steps {
     /// Runs for each of these consumers. Such cases share a process, whose start costs more than a case.
     Calls(fn(&mut Run, &str), &'static [&'static str]),
     /// Runs in a shared process whose workers are started.
     Work(fn(&mut Run)),
-    /// Starts its own processes.
+    /// Starts its own processes, and runs beside other such cases.
     Own(fn(Example, Edition)),
 }
 
@@ -96,76 +105,127 @@ const CASES: &[Case] = cases! {
     23: Work(work::put_wakes_the_workers);
     24: Work(work::leaves_a_demoted_primary);
     24: Work(work::reconnects);
-    // It is the last of its kind, because a pool can keep a dead connection for a later case.
     24: Calls(cases::killed_idle_connections, ONE);
     25: Own(lifecycle::work_fails_without_an_inbox);
     26: Own(lifecycle::a_second_signal_ends_the_process) if Signals;
     26: Own(lifecycle::works_in_a_thread) if Fork;
     26: Work(work::a_forked_child_ends_at_sigterm) if Fork;
-    // It is the last of its kind, because it ends the process.
     26: Work(work::gives_polled_messages_back_at_sigterm);
     27: Own(lifecycle::installs_into_any_schema_and_keeps_a_newer_inbox);
 };
 
-/// Announces and returns the cases for this example. `CASE` can name a part of their names.
-fn cases_for(
-    example: Example,
-    is_of_kind: fn(&Steps) -> bool,
-) -> impl Iterator<Item = &'static Steps> {
+/// How many cases with their own processes run at once, in all tests together. They mostly wait.
+const SEATS: u32 = 8;
+
+/// Returns the cases for this example. `CASE` can list parts of their names, separated by commas.
+fn cases_for(example: Example, is_of_kind: fn(&Steps) -> bool) -> Vec<&'static Case> {
     let wanted = env::var("CASE").unwrap_or_default();
-    CASES
-        .iter()
-        .filter(move |case| is_of_kind(&case.steps) && case.name.contains(&wanted))
-        .filter(move |case| case.needs.iter().all(|&it| example.has(it)))
-        .inspect(|case| println!("W{}: {}", case.rule, case.name))
-        .map(|case| &case.steps)
+    let is_wanted = |case: &&Case| wanted.split(',').any(|it| case.name.contains(it));
+    let named: Vec<_> = CASES.iter().filter(is_wanted).collect();
+    assert!(!named.is_empty(), "CASE={wanted} names no case");
+    named
+        .into_iter()
+        .filter(|case| is_of_kind(&case.steps) && case.needs.iter().all(|&it| example.has(it)))
+        .collect()
 }
 
-fn expect_nothing_left(run: &mut Run) {
-    assert_eq!(run.interruptions, 0, "the example has failed or died");
-    let left: i64 = run.value("SELECT count(*) FROM inbox.inbox_messages");
-    assert_eq!(left, 0, "messages are left");
+fn calls_for(example: Example) -> Vec<&'static Case> {
+    cases_for(example, |it| matches!(it, Steps::Calls(..)))
+}
+
+pub fn calls(example: Example, edition: Edition) {
+    if !calls_for(example).is_empty() {
+        check_calls(&mut Run::new(example, edition, cluster().port()));
+    }
 }
 
 pub fn check_calls(run: &mut Run) {
-    for steps in cases_for(run.example, |it| matches!(it, Steps::Calls(..))) {
-        if let Steps::Calls(case, consumers) = steps {
-            for consumer in *consumers {
-                println!("  for {consumer}");
-                case(run, consumer);
-                expect_nothing_left(run);
+    let (report, edition) = (Report::default(), Edition::of(&run.database));
+    let mut is_usable = true;
+    for case in calls_for(run.example) {
+        let Steps::Calls(steps, consumers) = case.steps else {
+            continue;
+        };
+        // After a failure, the other consumers would only repeat it.
+        for consumer in consumers {
+            let name = format!("{}, with the consumer {consumer}", case.name);
+            let has_passed = report.attempt(case.rule, &name, || {
+                if !is_usable {
+                    run.start_over(edition.database());
+                }
+                steps(run, consumer);
+                run.expect_nothing_left();
+            });
+            is_usable = has_passed && run.driver.process.is_running();
+            if !has_passed {
+                break;
             }
         }
     }
+    report.finish();
 }
 
 /// With `inbox.sql`, the database has an encoding that lacks most characters.
-pub fn workers(example: Example, edition: Edition) {
+fn database_for_workers(edition: Edition) -> Database {
     let database = match edition {
         Edition::Extension => edition.database(),
-        Edition::InboxSql => edition.latin1_database(&format!("{example:?}").to_lowercase()),
+        Edition::InboxSql => edition.latin1_database(),
     };
     work::prepare(&database);
-    let run = &mut Run::on(database, example, cluster().port());
-    work::start(run, "work");
-    for steps in cases_for(example, |it| matches!(it, Steps::Work(_))) {
-        if let Steps::Work(case) = steps {
-            case(run);
-        }
+    database
+}
+
+pub fn workers(example: Example, edition: Edition) {
+    let report = Report::default();
+    let mut shared: Option<Run> = None;
+    for case in cases_for(example, |it| matches!(it, Steps::Work(_))) {
+        let Steps::Work(steps) = case.steps else {
+            continue;
+        };
+        report.attempt(case.rule, case.name, || {
+            let mut run = shared.take().unwrap_or_else(|| {
+                let mut run = Run::on(database_for_workers(edition), example, cluster().port());
+                work::start(&mut run, "work");
+                run
+            });
+            steps(&mut run);
+            shared = run.driver.process.is_running().then_some(run);
+        });
     }
+    report.finish();
+}
+
+/// Waits for one of the seats, and keeps it during a function that does not panic.
+fn seated(function: impl FnOnce()) {
+    static TAKEN: Mutex<u32> = Mutex::new(0);
+    static FREED: Condvar = Condvar::new();
+    let taken = TAKEN.lock().unwrap();
+    *FREED.wait_while(taken, |it| *it == SEATS).unwrap() += 1;
+    function();
+    *TAKEN.lock().unwrap() -= 1;
+    FREED.notify_one();
 }
 
 pub fn processes(example: Example, edition: Edition) {
-    for steps in cases_for(example, |it| matches!(it, Steps::Own(_))) {
-        if let Steps::Own(case) = steps {
-            case(example, edition);
+    let report = Report::default();
+    thread::scope(|scope| {
+        for case in cases_for(example, |it| matches!(it, Steps::Own(_))) {
+            let Steps::Own(steps) = case.steps else {
+                continue;
+            };
+            let report = &report;
+            let attempt =
+                move || _ = report.attempt(case.rule, case.name, || steps(example, edition));
+            let thread = thread::Builder::new().name(case.name.into());
+            thread.spawn_scoped(scope, move || seated(attempt)).unwrap();
         }
-    }
+    });
+    report.finish();
 }
 
 #[test]
 fn each_rule_of_the_manual_has_a_case() {
-    let in_manual: BTreeSet<u32> = include_str!("../../../docs/clients.md")
+    let in_manual: BTreeSet<u32> = MANUAL
         .lines()
         .filter_map(|line| line.strip_prefix("- **W")?.split('.').next()?.parse().ok())
         .collect();

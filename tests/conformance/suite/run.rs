@@ -1,12 +1,15 @@
 //! One example on one database. The suite is its broker, its supervisor and its clock.
 
-use inbox_test_support::{Database, wait_for};
+use std::{mem, thread, time::Instant};
+
+use inbox_test_support::Database;
 use postgres::{Client, types::FromSqlOwned};
 
 use crate::{
     driver::{Driver, Example},
     message::{CONSUMERS, Message},
     nats::Nats,
+    process::{GRACE, PATIENCE, PAUSE},
     server::Edition,
 };
 
@@ -16,11 +19,27 @@ pub const MAX_ATTEMPTS: i32 = 10;
 pub struct Run {
     pub example: Example,
     pub driver: Driver,
+    observer: Client,
     pub database: Database,
     /// How often the example has returned an error or died. A case that expects it resets this.
     pub interruptions: u32,
-    observer: Client,
     nats: Option<Nats>,
+}
+
+/// Installs or starts what the example needs beside the inbox.
+fn equip(example: Example, database: &Database) -> Option<Nats> {
+    if example == Example::Sql {
+        database.execute(include_str!("../../../examples/sql/consumer.sql"));
+        database.execute(include_str!("../drivers/driver.sql"));
+    }
+    let nats = (example == Example::Nats).then(Nats::start)?;
+    CONSUMERS.iter().for_each(|name| nats.create_stream(name));
+    Some(nats)
+}
+
+fn ids(messages: &[Message]) -> Vec<&str> {
+    let ids = messages.iter().map(|it| it.id.as_deref());
+    ids.map(|id| id.unwrap_or("NULL")).collect()
 }
 
 impl Run {
@@ -37,15 +56,8 @@ impl Run {
     pub fn with(database: Database, example: Example, (name, value): (&str, &str)) -> Self {
         let mut command = example.command(&database);
         command.env(name, value);
-        let nats = (example == Example::Nats).then(Nats::start);
-        if let Some(nats) = &nats {
-            CONSUMERS.iter().for_each(|name| nats.create_stream(name));
-            command.env("NATS_URL", nats.url());
-        }
-        if example == Example::Sql {
-            database.execute(include_str!("../../../examples/sql/consumer.sql"));
-            database.execute(include_str!("../drivers/driver.sql"));
-        }
+        let nats = equip(example, &database);
+        command.envs(nats.iter().map(|it| ("NATS_URL", it.url())));
         Self {
             example,
             driver: Driver::start(example, command),
@@ -56,8 +68,103 @@ impl Run {
         }
     }
 
+    /// Continues with a new process on this database.
+    pub fn start_over(&mut self, database: Database) {
+        self.nats = equip(self.example, &database);
+        let mut variables = vec![("PGDATABASE", database.name().to_owned())];
+        variables.extend(self.nats.iter().map(|it| ("NATS_URL", it.url())));
+        self.driver.restart(&variables);
+        self.observer = database.observer();
+        self.interruptions = 0;
+        self.database = database;
+    }
+
     pub fn value<T: FromSqlOwned>(&mut self, query: &str) -> T {
-        self.observer.query_one(query, &[]).expect(query).get(0)
+        let rows = self.observer.query(query, &[]).expect(query);
+        assert!(
+            rows.len() == 1,
+            "the suite has expected one row, and found {}: {query}\n{}",
+            rows.len(),
+            self.stored()
+        );
+        rows[0].get(0)
+    }
+
+    /// Returns whether an SQL condition is true.
+    pub fn holds(&mut self, condition: &str) -> bool {
+        self.value(&format!("SELECT ({condition}) IS TRUE"))
+    }
+
+    /// Describes the stored messages, for a failure's report.
+    fn stored(&mut self) -> String {
+        let sql = "SELECT format(E'\\n  %s: %s, %s attempts', left(idempotence_id, 50), status, attempts)
+                       || CASE WHEN leased_until IS NULL THEN '' ELSE ', leased' END
+                       || coalesce(', last error: ' || left(split_part(last_error, E'\\n', 1), 200), '')
+                   FROM inbox.inbox_messages ORDER BY id LIMIT 10";
+        match self.observer.query(sql, &[]) {
+            Ok(rows) if rows.is_empty() => "The inbox has no stored message.".into(),
+            Ok(rows) => rows
+                .iter()
+                .fold("The inbox has:".into(), |text, row| text + row.get(0)),
+            // Some cases have the inbox in another schema.
+            Err(_) => String::new(),
+        }
+    }
+
+    /// Waits until `look` returns true. `what` completes "waited for".
+    #[track_caller]
+    pub fn wait_for(&mut self, what: &str, look: impl FnMut(&mut Self) -> bool) {
+        self.wait_while_possible(what, look, |_| true);
+    }
+
+    /// Does the same, but gives up sooner if it is no longer possible, as it does if the driver has ended.
+    #[track_caller]
+    pub fn wait_while_possible(
+        &mut self,
+        what: &str,
+        mut look: impl FnMut(&mut Self) -> bool,
+        mut is_possible: impl FnMut(&mut Self) -> bool,
+    ) {
+        let start = Instant::now();
+        let mut last_hope = start;
+        while !look(self) {
+            let is_running = self.driver.process.is_running();
+            if is_running && is_possible(self) {
+                last_hope = Instant::now();
+            }
+            assert!(
+                start.elapsed() < PATIENCE && last_hope.elapsed() < GRACE,
+                "waited {} seconds for {what}\n{}{}",
+                start.elapsed().as_secs(),
+                if is_running {
+                    ""
+                } else {
+                    "The driver has ended. "
+                },
+                self.stored()
+            );
+            // A long wait should not take the processor from the cases beside it.
+            thread::sleep((start.elapsed() / 20).clamp(PAUSE, PAUSE * 10));
+        }
+    }
+
+    pub fn expect_nothing_left(&mut self) {
+        self.expect_interruptions(0);
+        assert!(
+            !self.holds("EXISTS (SELECT FROM inbox.inbox_messages)"),
+            "messages are left over. {}",
+            self.stored()
+        );
+    }
+
+    /// Checks and resets `interruptions`.
+    #[track_caller]
+    pub fn expect_interruptions(&mut self, expected: u32) {
+        let found = mem::take(&mut self.interruptions);
+        assert!(
+            found == expected,
+            "the driver has answered `error` or died {found} times instead of {expected}"
+        );
     }
 
     pub fn execute(&mut self, sql: &str) {
@@ -76,6 +183,15 @@ impl Run {
     /// Returns how often the handler was called for the message with the planned fault.
     pub fn calls(&mut self) -> i32 {
         self.value("SELECT last_value::integer FROM calls")
+    }
+
+    #[track_caller]
+    pub fn expect_calls(&mut self, expected: i32) {
+        let found = self.calls();
+        assert!(
+            found == expected,
+            "the handler was called {found} times for the message with the fault, instead of {expected}"
+        );
     }
 
     /// Stores a message without the example.
@@ -129,16 +245,41 @@ impl Run {
             }
             println!("  {command}: {answer:?}");
             self.interruptions += 1;
-            assert!(self.interruptions < 10, "{message:?} blocks the consumer");
+            assert!(
+                self.interruptions < 10,
+                "`{command}` of {message:?} fails again and again, and would block its partition: {}",
+                answer.as_deref().unwrap_or("the driver has died")
+            );
             self.execute("UPDATE inbox.sequenced_message SET leased_until = now() WHERE leased_until > now()");
         }
+    }
+
+    /// Sends a command once, and returns the answer.
+    #[track_caller]
+    pub fn answer(&mut self, command: &str, message: &Message) -> String {
+        let Some(answer) = self.driver.ask(command, message) else {
+            panic!("the driver has died during `{command}` of {message:?}");
+        };
+        answer
     }
 
     /// Sends a command once, and returns the outcome of `process`.
     #[track_caller]
     pub fn outcome(&mut self, command: &str, message: &Message) -> String {
-        let answer = self.driver.ask(command, message).expect("an answer");
-        answer.strip_prefix("ok ").expect(&answer).to_owned()
+        let answer = self.answer(command, message);
+        let Some(outcome) = answer.strip_prefix("ok ") else {
+            panic!("`{command}` of {message:?} was answered with `{answer}` instead of an outcome");
+        };
+        outcome.to_owned()
+    }
+
+    #[track_caller]
+    pub fn expect_outcome(&mut self, command: &str, message: &Message, expected: &str) {
+        let outcome = self.outcome(command, message);
+        assert!(
+            outcome == expected,
+            "`{command}` of {message:?} has the outcome {outcome} instead of {expected}"
+        );
     }
 
     /// As at a restart of the server.
@@ -172,10 +313,10 @@ impl Run {
             "SELECT count(*) = 0 FROM inbox.inbox_messages
              WHERE name = '{consumer}' AND status NOT IN ('waiting', 'dead')"
         );
-        wait_for("the stored messages to be processed", || {
-            self.skip_backoff();
-            self.insist("drain", &request);
-            self.value::<bool>(&is_settled).then_some(())
+        self.wait_for("`drain` to process the stored messages", |run| {
+            run.skip_backoff();
+            run.insist("drain", &request);
+            run.value(&is_settled)
         });
     }
 
@@ -192,7 +333,20 @@ impl Run {
         for list in [&mut effects, &mut expected] {
             list.sort_by_key(|it| it.context.clone().or(it.id.clone()));
         }
-        assert_eq!(effects, expected);
+        assert!(
+            ids(&effects) == ids(&expected),
+            "each message must have one committed effect, in the order of its context\n\
+             expected: {:?}\ncommitted: {:?}\n{}",
+            ids(&expected),
+            ids(&effects),
+            self.stored()
+        );
+        for (seen, sent) in effects.iter().zip(&expected) {
+            assert!(
+                seen == sent,
+                "the handler has seen a different message\nexpected: {sent:?}\nseen: {seen:?}"
+            );
+        }
     }
 
     fn take_effects(&mut self) -> Vec<Message> {
@@ -218,11 +372,22 @@ impl Run {
         let sql = "SELECT id, m.payload, d.last_error
                    FROM inbox.inbox_dead_letters d JOIN inbox.sequenced_message m USING (id)";
         let rows = self.observer.query(sql, &[]).unwrap();
-        assert_eq!(rows.len(), 1, "dead letters after {message:?}");
+        assert!(
+            rows.len() == 1,
+            "{message:?} should be the only dead letter. {}",
+            self.stored()
+        );
         let (id, payload, error): (i64, Option<Vec<u8>>, &str) =
             (rows[0].get(0), rows[0].get(1), rows[0].get(2));
-        assert_eq!(payload, message.payload);
-        assert!(error.contains(reason), "{error:?} lacks {reason:?}");
+        assert!(
+            payload == message.payload,
+            "the dead letter of {message:?} has the payload {:?}",
+            payload.map(|it| it.escape_ascii().to_string())
+        );
+        assert!(
+            error.contains(reason),
+            "the dead letter's error lacks {reason:?}: {error:?}"
+        );
         assert!(self.value::<bool>(&format!("SELECT inbox.{function}({id})")));
     }
 }

@@ -1,6 +1,12 @@
 //! The server, and a database for each test.
 
-use std::{fs, sync::LazyLock};
+use std::{
+    fs,
+    sync::{
+        LazyLock, OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 use inbox_test_support::Database;
 use throwaway_cluster::Cluster;
@@ -19,7 +25,7 @@ pub fn cluster() -> &'static Cluster {
     static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
         let cluster = Cluster::builder()
             .fsync(false)
-            .setting("max_connections", "300")
+            .setting("max_connections", "500")
             .setting("log_line_prefix", "%d ")
             // For the fault `hanging_commit`.
             .setting("synchronous_standby_names", "absent")
@@ -46,17 +52,45 @@ pub fn server_log(database: &Database) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
+fn create_database(options: &str) -> Database {
+    static NUMBER: AtomicU32 = AtomicU32::new(1);
+    let name = format!("case_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
+    let create = format!("CREATE DATABASE {name} {options}");
+    cluster().sql("postgres", &create).unwrap();
+    Database::named(cluster(), &name)
+}
+
+/// A database for each edition, which is made when it is first needed.
+type Templates = [OnceLock<Database>; 2];
+
 impl Edition {
+    pub fn of(database: &Database) -> Self {
+        let query = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'sequential_inbox')";
+        match database.value(query) {
+            true => Self::Extension,
+            false => Self::InboxSql,
+        }
+    }
+
     /// Creates a database with the inbox in the schema `inbox`, which is on no search path.
     pub fn database(self) -> Database {
-        self.install(Database::bare_on(cluster()))
+        static TEMPLATES: Templates = [OnceLock::new(), OnceLock::new()];
+        self.copy(&TEMPLATES, "UTF8")
     }
 
     /// Does the same with an encoding that lacks most characters.
-    pub fn latin1_database(self, name: &str) -> Database {
-        let create = format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING LATIN1");
-        cluster().sql("postgres", &create).unwrap();
-        self.install(Database::named(cluster(), name))
+    pub fn latin1_database(self) -> Database {
+        static TEMPLATES: Templates = [OnceLock::new(), OnceLock::new()];
+        self.copy(&TEMPLATES, "LATIN1")
+    }
+
+    fn copy(self, templates: &Templates, encoding: &str) -> Database {
+        let template = templates[self as usize].get_or_init(|| {
+            self.install(create_database(&format!(
+                "TEMPLATE template0 ENCODING {encoding}"
+            )))
+        });
+        create_database(&format!("TEMPLATE {}", template.name()))
     }
 
     fn install(self, database: Database) -> Database {

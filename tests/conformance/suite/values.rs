@@ -42,7 +42,7 @@ pub fn nul_characters(run: &mut Run, consumer: &str) {
     run.plan(&stored[1], "raise", 1);
     run.deliver(&[&odd[..], &replaced, &dropped, &odd].concat());
     run.expect(consumer, &[stored, replaced, dropped].concat());
-    assert_eq!(run.calls(), 2);
+    run.expect_calls(2);
 }
 
 /// Java turns a lone surrogate into a question mark, and Node into U+FFFD.
@@ -57,7 +57,7 @@ pub fn lone_surrogates(run: &mut Run, consumer: &str) {
     }
     run.deliver(&[&marked[..], &replaced].concat());
     run.expect(consumer, &[stored, marked, replaced].concat());
-    assert_eq!(run.calls(), 2);
+    run.expect_calls(2);
 }
 
 /// Each payload passes through the inbox's table: after a failure, and behind one.
@@ -127,17 +127,17 @@ pub fn numbers_as_ids(run: &mut Run, consumer: &str) {
     let [mut message, ..] = steps(consumer, "42");
     message.id = Some("4711".into());
     run.plan(&message, "raise", 1);
-    assert_eq!(run.outcome("deliver_number", &message), "retry");
+    run.expect_outcome("deliver_number", &message, "retry");
     run.expect(consumer, slice::from_ref(&message));
-    assert_eq!(run.outcome("deliver", &message), "not_taken");
+    run.expect_outcome("deliver", &message, "not_taken");
 }
 
 pub fn object_as_payload(run: &mut Run, consumer: &str) {
     let [message, ..] = steps(consumer, "object");
-    let answer = run.driver.ask("deliver_object", &message).unwrap();
+    let answer = run.answer("deliver_object", &message);
     let names_the_field = answer.contains("payload_text") || answer.contains("payloadText");
     assert!(answer.starts_with("error") && names_the_field, "{answer}");
-    assert_eq!(run.outcome("deliver", &message), "processed");
+    run.expect_outcome("deliver", &message, "processed");
     run.expect(consumer, &[message]);
 }
 
@@ -145,7 +145,7 @@ pub fn object_as_payload(run: &mut Run, consumer: &str) {
 pub fn delays_beyond_the_limits(run: &mut Run, consumer: &str) {
     let [message, ..] = steps(consumer, "negative");
     run.plan(&message, "postpone_negative", MAX_ATTEMPTS + 1);
-    assert_eq!(run.outcome("deliver", &message), "postponed");
+    run.expect_outcome("deliver", &message, "postponed");
     run.expect(consumer, &[message]);
     expect_postponed(run, consumer, "postpone_forever", "> '900 years'");
 }

@@ -69,33 +69,41 @@ pub fn unlock(run: &mut Run, lock: i32) {
     assert!(run.value::<bool>(&format!("SELECT pg_advisory_unlock({lock})")));
 }
 
+/// Waits for an SQL condition.
+#[track_caller]
 pub fn until(run: &mut Run, condition: &str) {
-    let query = format!("SELECT ({condition}) IS TRUE");
-    wait_for(condition, || run.value::<bool>(&query).then_some(()));
+    run.wait_for(condition, |run| run.holds(condition));
 }
 
+#[track_caller]
 pub fn until_waiting(run: &mut Run, lock: i32, sessions: usize) {
     let condition = format!(
         "SELECT count(*) = {sessions} FROM pg_locks JOIN pg_database d ON d.oid = database
          WHERE datname = current_database() AND locktype = 'advisory' AND objid = {lock} AND NOT granted"
     );
-    until(run, &condition);
+    let who = if lock == POLLS { "polls" } else { "handlers" };
+    let what = format!("exactly {sessions} {who} to be at the point where the suite holds them");
+    run.wait_for(&what, |run| run.holds(&condition));
 }
 
-/// Waits for the condition, but for no backoff.
-fn hurry_until(run: &mut Run, condition: &str) {
-    let query = format!("SELECT ({condition}) IS TRUE");
-    wait_for(condition, || {
+/// Waits for the condition, but for no backoff, and only while a message can still run.
+#[track_caller]
+fn hurry_until(run: &mut Run, what: &str, condition: &str) {
+    let look = |run: &mut Run| {
         run.skip_backoff();
-        run.value::<bool>(&query).then_some(())
-    });
+        run.holds(condition)
+    };
+    let can_run = "EXISTS (SELECT FROM inbox.inbox_messages WHERE next_attempt_at IS NOT NULL)";
+    run.wait_while_possible(what, look, |run| run.holds(can_run));
 }
 
 #[track_caller]
 pub fn expect(run: &mut Run, messages: &[Message]) {
+    let count = messages.len();
     hurry_until(
         run,
-        &format!("SELECT count(*) >= {} FROM effect", messages.len()),
+        &format!("the workers to process {count} messages"),
+        &format!("SELECT count(*) >= {count} FROM effect"),
     );
     run.expect_effects(messages);
 }
@@ -138,9 +146,10 @@ pub fn a_handler_that_outlives_its_session_is_not_started_again(run: &mut Run) {
     until(run, &format!("SELECT pg_terminate_backend(pid) {STALLED}"));
     hurry_until(
         run,
+        "a failure of the message whose handler is still running",
         "SELECT last_error LIKE '%still running%' FROM inbox.inbox_messages",
     );
-    assert_eq!(run.calls(), 1);
+    run.expect_calls(1);
     // The handler of an earlier case has outlived its lease too.
     let is_named = |line: &str| line.contains("outlived its lease") && line.contains("stalled/1");
     wait_for("the log to name the handler", || {
@@ -152,7 +161,7 @@ pub fn a_handler_that_outlives_its_session_is_not_started_again(run: &mut Run) {
     until(run, "SELECT count(*) = 3 FROM effect");
     run.expect_effects(&others);
     run.insist("release", &stalled[0]);
-    run.driver.process.log_with("the handler has ended");
+    run.driver.process.has_logged("the handler has ended", 1);
     expect(run, &stalled);
 }
 
@@ -184,7 +193,7 @@ pub fn a_forked_child_ends_at_sigterm(run: &mut Run) {
     run.plan(&messages[0], "fork", 1);
     store(run, &messages, 0);
     expect(run, &messages);
-    assert_eq!(run.calls(), 1);
+    run.expect_calls(1);
 }
 
 pub fn a_slow_handler_holds_up_only_its_context(run: &mut Run) {
@@ -239,8 +248,12 @@ pub fn failures_follow_the_policy(run: &mut Run) {
     run.plan(&message[0], "raise", i32::MAX);
     store(run, &message, 0);
     expect_an_hour_of_backoff(run);
-    hurry_until(run, "EXISTS (SELECT FROM inbox.inbox_dead_letters)");
-    assert_eq!(run.calls(), MAX_ATTEMPTS);
+    hurry_until(
+        run,
+        "a dead letter",
+        "EXISTS (SELECT FROM inbox.inbox_dead_letters)",
+    );
+    run.expect_calls(MAX_ATTEMPTS);
     run.resolve_dead_letter(&message[0], "the handler failed", "inbox_skip");
 }
 
@@ -299,10 +312,11 @@ pub fn gives_polled_messages_back_at_sigterm(run: &mut Run) {
     store(run, &[first("late"), first("later")], 0);
     until_waiting(run, POLLS, 1);
     run.driver.process.signal("TERM");
-    run.driver.process.log_with("stopping");
+    run.driver.process.has_logged("stopping", 1);
     unlock(run, POLLS);
     unlock(run, HANDLERS);
-    assert_eq!(run.driver.process.read_line(), None, "the process ends");
+    // A JVM reports the signal in its status.
+    run.driver.process.succeeds();
     run.expect_effects(&running[..1]);
     let due: Option<Vec<String>> = run.value(&format!(
         "SELECT array_agg(id ORDER BY id) FROM inbox.inbox_poll('{CONSUMER}') WHERE attempts = 0 AND NOT alone"
