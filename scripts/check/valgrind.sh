@@ -61,9 +61,7 @@ done
 heading "SQL tests under valgrind"
 status=0
 # The test "plans" fills large tables, which takes too long.
-# shellcheck disable=SC2046 # one test a word
-(cd "$root" && PGHOST=$place PGPORT=$port scripts/regress.sh regress here \
-    $(basename -s .sql tests/pg_regress/sql/*.sql | grep -vE '^(setup|plans)$')) || status=$?
+PGHOST=$place PGPORT=$port "$root/scripts/regress.sh" regress here --skip=plans || status=$?
 
 # Prints the stacks that contain the extension. A stack ends with a line that has only the number of the process.
 cat memcheck.* | awk -v library="$extension" '

@@ -78,6 +78,17 @@ load_setup() {
     export PG_CONFIG PGRX_PG_CONFIG_PATH=$PG_CONFIG
 }
 
+# build_programs NAME…: compiles these Rust programs into target/debug. scripts/test.sh has done so for its scripts, which
+# would otherwise wait for cargo's lock while it compiles something else.
+build_programs() { [ "${PROGRAMS_BUILT:-no}" = yes ] || cargo build --quiet "${other_crates[@]}" "${@/#/--bin=}"; }
+
+# on_database DATABASE OPTION…: runs psql, which ends at the first error.
+on_database() {
+    local database=$1
+    shift
+    psql --no-psqlrc --quiet --set=ON_ERROR_STOP=1 --dbname="$database" "$@"
+}
+
 project_version() { sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml"; }
 
 # Prints the Markdown files of the project, except the book's table of contents.

@@ -5,7 +5,7 @@
 
 if [ -z "${PGHOST:-}" ]; then
     load_setup
-    cargo build --quiet "${other_crates[@]}" --bin throwaway-cluster
+    build_programs throwaway-cluster
     exec "$target/debug/throwaway-cluster" run --no-fsync \
         ${cluster_options[@]+"${cluster_options[@]}"} -- "$this_script" "$@"
 fi
@@ -14,10 +14,3 @@ if [ -f "$target/setup/$feature.env" ]; then
     load_setup
     PATH=$pg_bindir:$PATH
 fi
-
-# on_database DATABASE OPTION…: runs psql, which ends at the first error.
-on_database() {
-    local database=$1
-    shift
-    psql --no-psqlrc --quiet --set=ON_ERROR_STOP=1 --dbname="$database" "$@"
-}

@@ -37,7 +37,3 @@ CALL rotate();
 SELECT inbox_claim('filter', 'new'), claim_all();
 SELECT _inbox_write_filter(), _inbox_write_filter();
 SELECT inbox_claim('filter', 'new'), claim_all();
-
--- The other tests begin with a new ring.
-TRUNCATE inbox_claim_0, inbox_claim_1, inbox_claim_2;
-UPDATE inbox_claim_ring SET generation = 0, sealed_at = '-infinity', oldest_sealed_at = '-infinity';

@@ -4,13 +4,14 @@ CREATE ROLE regress_nobody;
 CREATE ROLE regress_consumer;
 CREATE ROLE regress_monitor;
 CREATE ROLE "regress ""operator""";     -- a name that needs quotes
+CREATE TEMP VIEW these_roles AS SELECT oid, rolname FROM pg_roles WHERE rolname ~ '^regress.(nobody|consumer|monitor|"operator")$';
 SELECT inbox_grant('regress_consumer', 'consumer'), inbox_grant('regress_monitor', 'monitor'), inbox_grant('regress "operator"', 'operator');
 
 -- The functions that only some roles can execute, and who can read payloads.
 SELECT p.proname, string_agg(DISTINCT r.rolname, ', ' ORDER BY r.rolname)
-    FROM extension_object o JOIN pg_proc p ON p.oid = o.objid LEFT JOIN pg_roles r ON r.rolname ^@ 'regress' AND has_function_privilege(r.oid, p.oid, 'EXECUTE')
+    FROM extension_object o JOIN pg_proc p ON p.oid = o.objid LEFT JOIN these_roles r ON has_function_privilege(r.oid, p.oid, 'EXECUTE')
     WHERE p.proname ^@ 'inbox_' GROUP BY p.proname ORDER BY p.proname;
-SELECT rolname FROM pg_roles WHERE rolname ^@ 'regress' AND has_column_privilege(oid, 'sequenced_message', 'payload', 'SELECT') ORDER BY 1;
+SELECT rolname FROM these_roles WHERE has_column_privilege(oid, 'sequenced_message', 'payload', 'SELECT') ORDER BY 1;
 SELECT identity FROM extension_object o JOIN pg_class c ON c.oid = o.objid
     WHERE relkind IN ('r', 'v') AND has_any_column_privilege('regress_nobody', c.oid, 'SELECT, INSERT, UPDATE');
 

@@ -1,8 +1,5 @@
 -- Packed claims (G1, G8, G9). docs/ring.md explains them. The table of new claims counts as full with the first claim.
 \a \t
--- The ring keeps the longest retention of its streams, also of those that other tests have declared.
-UPDATE sequence_type SET retention = '14 days' WHERE retention > '14 days' AND ordering <> 'conditions';
-UPDATE sequence_former_type SET retention = NULL;
 UPDATE inbox_setting SET value = '0' WHERE name = 'claim_table_size';
 CREATE PROCEDURE pack(rotations integer) LANGUAGE plpgsql AS $$
 BEGIN

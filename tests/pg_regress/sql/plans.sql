@@ -68,8 +68,7 @@ SELECT * FROM slow_calls('[10,19]');
 -- There are statistics, but no unfinished messages yet. Then 10,000 fail.
 VACUUM ANALYZE;
 SELECT * FROM slow_calls('[20,29]');
--- The first call also reads about 500 pages of the catalog to compile its functions, more or less with what earlier tests
--- have left there, so the second call is measured.
+-- The first call also reads about 500 pages of the catalog to compile its functions, so the second call is measured.
 DO 'BEGIN PERFORM FROM inbox_metrics(); END';
 SELECT 'slow' FROM pg_proc WHERE proname = 'inbox_metrics' AND pages_read('inbox_metrics()') > 1000;
 INSERT INTO sequenced_message (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, payload)

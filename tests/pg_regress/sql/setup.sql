@@ -1,5 +1,5 @@
--- Installs the inbox for all later tests, and defines helpers. The variable INBOX_SQL names a file that is
--- installed instead of the extension.
+-- Installs the inbox and some helpers into the database that each other test copies. The variable INBOX_SQL names a file
+-- that is installed instead of the extension.
 \set ECHO none
 \getenv inbox_sql INBOX_SQL
 \if :{?inbox_sql}
