@@ -44,40 +44,24 @@ build() (
 )
 
 # The project is outside the checkout, beside a clone in which nothing has been built.
-install_like_a_user() {
-    mkdir "$1"/{sequential_inbox,project}
-    cp --parents "${sources[@]}" "$1/sequential_inbox"
-    cp sdk/node/test/* "$1/project"
-    sed 's|"./consumer.js"|"sequential-inbox"|' tests/programs/0.6.0/node/worker.ts >"$1/project/worker-0.6.0.ts"
-    cd "$1/project"
-    page_code docs/node.md sh | bash -e >/dev/null
-    rm -r "$1/sequential_inbox"
-    page_code docs/node.md js >worker.mjs
-    node_modules/.bin/tsc
-}
-
-clean_up() {
-    rm -rf "$folder"
-    on_database postgres --command="DROP DATABASE IF EXISTS $PGDATABASE WITH (FORCE)" 2>/dev/null
-}
-
-run_tests() {
-    local edition
+test_manual() (
     folder=$(mktemp -d)
-    export PGDATABASE=sdk_node_$$
-    trap clean_up EXIT
-    install_like_a_user "$folder"
+    trap 'rm -rf "$folder"' EXIT
+    mkdir "$folder"/{sequential_inbox,project}
+    cp --parents "${sources[@]}" "$folder/sequential_inbox"
+    cd "$folder/project"
+    say '{}' >package.json
+    page_code docs/node.md sh | bash -e >/dev/null
+    rm -r "$folder/sequential_inbox"
+    page_code docs/node.md js >worker.mjs
     run_page_program docs/node.md node worker.mjs
-    for edition in extension inbox.sql; do
-        on_database postgres --command="CREATE DATABASE $PGDATABASE TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
-        [ "$edition" != extension ] ||
-            on_database "$PGDATABASE" --command='CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox'
-        node install.cjs
-        on_database "$PGDATABASE" --output=/dev/null --file="$root/examples/setup.sql"
-        timeout 600 node --test-reporter=tap package.js | sed -E "/^(# Subtest|  ---|  \.\.\.|  duration_ms)/d
-            s/^(not )?ok [0-9]+ -/\1ok node, $edition:/"
-        on_database postgres --command="DROP DATABASE $PGDATABASE WITH (FORCE)"
-    done
+)
+
+# The URL takes the server from the PG* variables. The second run needs no new build.
+test_package() {
+    export DATABASE_URL=postgres:///postgres
+    EDITION=inbox.sql timeout 900 npm test --prefix sdk/node -- --test-reporter=spec
+    EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec
 }
 
 need_npm
@@ -96,7 +80,8 @@ package)
 test)
     # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
-    run_tests
+    test_manual
+    test_package
     ;;
 *) fail "expected build, lint, package or test, not '${1:-}'" ;;
 esac

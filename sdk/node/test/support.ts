@@ -1,10 +1,29 @@
+// Gives each test file a database of its own, on the server of DATABASE_URL. EDITION=extension uses the extension.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { after, beforeEach } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";
-import { Consumer, type Message, type Policy } from "sequential-inbox";
+import { Consumer, install, type Message, type Policy } from "sequential-inbox";
 
-export const pool = new pg.Pool();
-after(() => pool.end());
+const url = new URL(process.env.DATABASE_URL ?? assert.fail("set DATABASE_URL, with a role that can create databases"));
+const server = new pg.Pool({ connectionString: url.href });
+const database = `sdk_node_${randomUUID().replaceAll("-", "")}`;
+await server.query(`CREATE DATABASE ${database} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'`);
+url.pathname = database;
+
+export const connectionString = url.href;
+export const pool = new pg.Pool({ connectionString }).on("error", () => {}); // DROP DATABASE can overtake end()
+after(async () => {
+  await pool.end();
+  await server.query(`DROP DATABASE ${database} WITH (FORCE)`);
+  await server.end();
+});
+if (process.env.EDITION === "extension") await pool.query("CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox");
+await install(pool);
+await pool.query(readFileSync("../../../../examples/setup.sql", "utf8"));
 beforeEach(() => pool.query("SELECT inbox.inbox_reset(); TRUNCATE ledger RESTART IDENTITY"));
 console.warn = () => {};
 
@@ -25,7 +44,11 @@ export const ledger = (): Promise<unknown[]> => column("SELECT message_id FROM l
 export const lastError = async (): Promise<string> => String(await column("SELECT last_error FROM inbox.inbox_messages"));
 
 export async function until(condition: string): Promise<void> {
-  while (!(await column(`SELECT ${condition}`))[0]) await sleep(50);
+  const end = Date.now() + 120_000;
+  while (!(await column(`SELECT ${condition}`))[0]) {
+    assert(Date.now() < end, `it never became true: ${condition}`);
+    await sleep(50);
+  }
 }
 
 export async function drain(consumer: Consumer): Promise<void> {

@@ -8,7 +8,7 @@ import { Kysely, PostgresDialect } from "kysely";
 import pg from "pg";
 import Cursor from "pg-cursor";
 import { Consumer } from "sequential-inbox";
-import { billing, book, column, INSERT, lastError, ledger, pool, until } from "./support.js";
+import { billing, book, column, connectionString, INSERT, lastError, ledger, pool, until } from "./support.js";
 
 const ENDED = /the handler has ended/;
 
@@ -80,7 +80,7 @@ for (const throws of [false, true]) {
 
 for (const throws of [false, true]) {
   test(`the timeout ends queued statements of a handler that ${throws ? "has thrown" : "waits"}, in a pool of one`, async (t) => {
-    const small = new pg.Pool({ max: 1, application_name: "small" });
+    const small = new pg.Pool({ connectionString, max: 1, application_name: "small" });
     t.after(() => small.end());
     const consumer = new Consumer(small, "billing", async (db) => {
       const sleeps = Promise.allSettled([1, 2, 3].map(() => db.query("SELECT pg_sleep(3600)")));
@@ -97,4 +97,15 @@ for (const throws of [false, true]) {
 test("a handler that replaces db.query does not change the pool's connection", async () => {
   await billing(async (db) => (db.query = () => assert.fail("replaced"))).process({ id: "m" });
   assert.deepEqual((await pool.query("SELECT 1 AS one")).rows, [{ one: 1 }]);
+});
+
+test("a failure sends no second ROLLBACK on a connection that the next message has by then", async (t) => {
+  const small = new pg.Pool({ connectionString, max: 1 });
+  t.after(() => small.end());
+  const consumer = new Consumer(small, "billing", async (db, message) => {
+    await book(db, message);
+    if (message.id === "fails") throw new Error("while the next message waits for the connection");
+  });
+  assert.deepEqual(await Promise.all(["fails", "next"].map((id) => consumer.process({ id }))), ["retry", "processed"]);
+  assert.deepEqual(await ledger(), ["next"]);
 });

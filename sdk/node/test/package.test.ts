@@ -1,18 +1,17 @@
-// The installed package. This file and those it imports have what the conformance suite cannot express.
+// The installed package. These files test what the conformance suite cannot express.
 
 import assert from "node:assert/strict";
 import { spawn, type ChildProcessWithoutNullStreams } from "node:child_process";
 import { once } from "node:events";
 import { readdirSync } from "node:fs";
 import { createRequire } from "node:module";
+import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { Consumer, Permanent, type Handler, type Policy } from "sequential-inbox";
-import "./connection.js";
-import { book, drain, ledger, pool, until } from "./support.js";
-import "./values.js";
+import { book, connectionString, drain, ledger, pool, until } from "./support.js";
 
 function node(...args: string[]): ChildProcessWithoutNullStreams {
-  return spawn(process.execPath, args, { timeout: 120_000, killSignal: "SIGKILL" });
+  return spawn(process.execPath, args, { env: { ...process.env, DATABASE_URL: connectionString }, timeout: 120_000, killSignal: "SIGKILL" });
 }
 
 test("a duplicate, a failure and an early message", async () => {
@@ -32,7 +31,7 @@ test("a duplicate, a failure and an early message", async () => {
 
 test("CommonJS gets the same classes, and the package has both licences", () => {
   assert.equal(createRequire(import.meta.url)("sequential-inbox").Permanent, Permanent);
-  const files = readdirSync("node_modules/sequential-inbox").sort();
+  const files = readdirSync("../node_modules/sequential-inbox").sort();
   assert.deepEqual(files, ["LICENSE-APACHE", "LICENSE-MIT", "README.md", "dist", "package.json"]);
 });
 
@@ -45,7 +44,7 @@ test("the types of 0.6.0 still fit", async () => {
 test("the program of 0.6.0 with only its import changed", async (t) => {
   await pool.query("ALTER TABLE ledger ADD CONSTRAINT fails_once CHECK (entry > 1)");
   t.after(() => pool.query("ALTER TABLE ledger DROP CONSTRAINT fails_once"));
-  const worker = node("worker-0.6.0.js");
+  const worker = node("programs/0.6.0.js");
   t.after(() => worker.kill("SIGKILL"));
   const exit = once(worker, "exit");
   await until("EXISTS (SELECT FROM inbox.inbox_messages WHERE attempts = 1)");
@@ -54,6 +53,14 @@ test("the program of 0.6.0 with only its import changed", async (t) => {
   worker.kill("SIGTERM");
   assert.deepEqual([await exit, await ledger()], [[0, null], ["evt-1", "evt-2"]]);
 });
+
+for (const file of ["program.js", "install.cjs"]) {
+  test(`${file} of 0.7.0`, async () => {
+    const program = node(`programs/0.7.0/${file}`);
+    const [log, exit] = await Promise.all([text(program.stderr), once(program, "exit")]);
+    assert.deepEqual(exit, [0, null], log);
+  });
+}
 
 test("Ctrl-C after SIGTERM ends the process", async () => {
   const child = node("-e", "require('sequential-inbox').stopOnSignal(); setInterval(() => {}, 1000); console.log()");

@@ -1,0 +1,7 @@
+// The package from CommonJS.
+
+import pg = require("pg");
+import inbox = require("sequential-inbox");
+
+const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
+void inbox.install(pool, { schema: "commonjs" }).then(() => pool.end());
