@@ -535,6 +535,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_is_substitute_id(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_current_claim_names(boolean, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_due_messages(text, text[], text[], text[], text[], bigint, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_due(bigint[], bigint[], boolean, integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_retry_policy(integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_backoff(integer, integer, interval)']),
     ('internal', 'any', 'both', ARRAY[
@@ -559,14 +564,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_ordinary_in_order(text, sequence_type, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_ordinary_path(text, sequence_type, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_paused(text)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_due_messages(text, text[], text[], text[], text[], bigint, timestamp with time zone)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_due(bigint[], bigint[], boolean, integer)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer, timestamp with time zone)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease_runs(sequence_type, text, text[], text[], integer, integer, interval)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
@@ -579,6 +579,12 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_check_fit(sequence_type, sequenced_message, boolean)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_screen(text, sequence_type, text, text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_yielding(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_yield(bigint, interval, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease_suspect(sequence_type, text, text[], text[], bigint, interval, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY[
@@ -1048,7 +1054,9 @@ ALTER TABLE @extschema@.sequenced_message
     ADD COLUMN IF NOT EXISTS leased_until timestamptz,
     ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false,
     ADD COLUMN IF NOT EXISTS conflicts integer NOT NULL DEFAULT 0,
-    ADD COLUMN IF NOT EXISTS arrival_id bigint;
+    ADD COLUMN IF NOT EXISTS arrival_id bigint,
+    ADD COLUMN IF NOT EXISTS yields_since timestamptz,
+    ADD COLUMN IF NOT EXISTS yields_until timestamptz;
 CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_line
@@ -1126,6 +1134,10 @@ COMMENT ON COLUMN @extschema@.sequenced_message.conflicts IS
     'deadlocks, lock timeouts and serialization failures in a row';
 COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
     'if it was resent with another context: orders it instead of id';
+COMMENT ON COLUMN @extschema@.sequenced_message.yields_since IS
+    'if it is to be delivered alone: another delivery was alone at this time, so other due messages go first';
+COMMENT ON COLUMN @extschema@.sequenced_message.yields_until IS
+    'until when they go first; NULL: no poll has come to it yet';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
     'finds the messages of a consumer whose type may not be declared';
@@ -4084,12 +4096,13 @@ BEGIN
     PERFORM @extschema@._inbox_notify(instances);
 END $$;
 
--- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
--- to be locked, and locks the records.
+-- Ends the lease of a message and of its context, so that the next poll starts again at the head. A message that was
+-- delivered alone stays so, because it has not shown that it is harmless. Expects the instance to be locked, and locks
+-- the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL
     WHERE m.id = ANY (stored || ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
         WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
@@ -7514,7 +7527,7 @@ END;
 --     'failure'        yes                                                     after the backoff
 --     'crash'          yes, and the message stays alone                        after the backoff
 --     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     'postponement'   no                                                      after the backoff, without jitter
+--     'postponement'   no. With a backoff of 0, a suspect stays alone          after the backoff, without jitter
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
@@ -7527,7 +7540,7 @@ DECLARE
 BEGIN
     message.attempts := coalesce(known.attempts, 0) + counts::integer;
     message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
-    message.leased_alone := cause = 'crash';
+    message.leased_alone := cause = 'crash' OR cause = 'postponement' AND backoff = '0' AND known.leased_alone;
     message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
     message.next_attempt_at := clock_timestamp() + CASE
         WHEN counts THEN @extschema@._inbox_backoff(
@@ -8010,9 +8023,8 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
     'does inbox_put() for many messages; returns one value for each id, in the same order';
--- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
--- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
--- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
+-- Finds and locks the messages that a poll can return. All functions expect the declarations to be locked, and skip
+-- what another transaction has locked, so they never find a message whose handler is running.
 
 -- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
 --
@@ -8152,10 +8164,22 @@ BEGIN
         END IF;
     END LOOP;
 END $$;
+-- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
+-- lease expires too, it has failed.
+--
+-- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
+-- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
+-- previous suspect has held them up. Thus neither side starves, however slow the handlers or long the backlog.
+--
+--     yields_since   yields_until   the suspect
+--     ------------   ------------   ---------------------------------------------------------
+--     NULL           NULL           does not yield
+--     set            NULL           will yield, because a poll has leased a suspect at that time
+--     set            set            has been yielding since a poll first came to it
+--
+-- All functions expect the declarations to be locked.
 
--- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
--- a suspect, to be delivered alone. If that lease expires too, it has failed. One poll records up to 100 such
--- failures.
+-- Locks the oldest suspect, or returns none. On its way, it records up to 100 crashes.
 --
 --     since   when the oldest lease has expired
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
@@ -8183,6 +8207,62 @@ BEGIN
     END LOOP;
     RETURN NULL;
 END $$;
+
+-- Whether the other due messages go before a suspect.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_yielding(suspect bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = suspect AND now BETWEEN m.yields_since AND coalesce(m.yields_until, 'infinity'));
+END $$;
+
+-- Notes that a poll has returned other messages instead of a suspect. The first such poll shows for how long the
+-- previous suspect has held them up. They get as much time, up to a lease. After a fast suspect, they still get a
+-- hundredth of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be
+-- locked.
+--
+--     has_more   whether the poll was full. A short one ends the wait: under steady traffic, hardly any is empty
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_yield(suspect bigint, lease interval, has_more boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    until timestamptz;
+BEGIN
+    IF has_more THEN
+        SELECT now + least(lease, greatest(lease / 100, now - m.yields_since)) INTO until
+        FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        UPDATE @extschema@.sequenced_message m SET yields_until = until WHERE m.id = suspect AND m.yields_until IS NULL;
+    ELSE
+        UPDATE @extschema@.sequenced_message m SET yields_since = NULL, yields_until = NULL WHERE m.id = suspect;
+    END IF;
+END $$;
+
+-- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
+-- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
+--
+--     since   as in _inbox_lock_suspect()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], suspect bigint, lease interval,
+    since timestamptz)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    until    timestamptz := now + lease;
+    suspects bigint[] := suspect
+        || (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 10, since)).heads;
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET yields_since = now, yields_until = NULL,
+        leased_until = CASE m.id WHEN suspect THEN until ELSE m.leased_until END,
+        leased_alone = m.leased_alone OR m.id = suspect
+    WHERE m.id = ANY (suspects);
+END $$;
+-- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
+-- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
+-- locked.
 
 -- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
 -- the waiting ones that are next. Expects the instances to be locked.
@@ -8244,23 +8324,20 @@ BEGIN
             FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
 END $$;
 
--- Leases a suspect, or else up to this many messages with up to 16 MiB, but at least one. The first round takes few
+-- Leases up to this many messages with up to 16 MiB, but at least one, and no suspect. The first round takes few
 -- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
 -- one fills up with as many contexts as it takes. Locks their instances and heads.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
-    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
-    lease interval, max_attempts integer, backoff interval)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
+    declared @extschema@.sequence_type, name text, types text[], contexts text[], at_most integer,
+    max_per_context integer, lease interval)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    types   text[] := CASE WHEN declared.name IS NOT NULL THEN @extschema@._inbox_due_types(ARRAY[name]) END;
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
     leased  bigint[] := '{}';
     room    bigint := 16777216;
     since   timestamptz := '-infinity';
-    facts   record;
     locked  record;
     heads   bigint[];
     runs    record;
@@ -8268,31 +8345,6 @@ DECLARE
     size    bigint;
     until   timestamptz;
 BEGIN
-    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
-        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
-            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m WHERE m.message_type = t.type
-            ORDER BY 1 LIMIT 1
-        ) IS NOT NULL) AS has_incoming,
-        (SELECT min((
-            SELECT d.due_at FROM @extschema@._inbox_due d
-            WHERE d.queued_under = q.under AND d.is_plain = q.is_plain AND d.queue = 'LEASED' AND d.due_at <= now
-            ORDER BY 1 LIMIT 1))
-         FROM (SELECT name, true UNION ALL SELECT unnest(types), false) AS q (under, is_plain)) AS expired_since
-    INTO facts;
-    IF facts.is_paused THEN
-        RETURN leased;
-    ELSIF facts.has_incoming THEN
-        PERFORM @extschema@._inbox_settle_some(declared, types, contexts, greatest(at_most, 100));
-    END IF;
-    IF facts.expired_since IS NOT NULL THEN
-        heads := ARRAY[@extschema@._inbox_lock_suspect(
-            declared, name, types, contexts, max_attempts, backoff, facts.expired_since)];
-        until := clock_timestamp() + lease;
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = heads[1];
-        IF FOUND THEN
-            RETURN heads;
-        END IF;
-    END IF;
     FOR round IN 1 .. 2 LOOP
         locked := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted, since);
         since := locked.since;
@@ -8315,6 +8367,51 @@ BEGIN
         EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
         wanted := at_most - cardinality(leased);
     END LOOP;
+    RETURN leased;
+END $$;
+
+-- Leases one suspect, or else up to this many other messages. Locks their instances and heads.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
+    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
+    lease interval, max_attempts integer, backoff interval)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    types   text[] := CASE WHEN declared.name IS NOT NULL THEN @extschema@._inbox_due_types(ARRAY[name]) END;
+    leased  bigint[] := '{}';
+    facts   record;
+    suspect bigint;
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m WHERE m.message_type = t.type
+            ORDER BY 1 LIMIT 1
+        ) IS NOT NULL) AS has_incoming,
+        (SELECT min((
+            SELECT d.due_at FROM @extschema@._inbox_due d
+            WHERE d.queued_under = q.under AND d.is_plain = q.is_plain AND d.queue = 'LEASED' AND d.due_at <= now
+            ORDER BY 1 LIMIT 1))
+         FROM (SELECT name, true UNION ALL SELECT unnest(types), false) AS q (under, is_plain)) AS expired_since
+    INTO facts;
+    IF facts.is_paused THEN
+        RETURN leased;
+    ELSIF facts.has_incoming THEN
+        PERFORM @extschema@._inbox_settle_some(declared, types, contexts, greatest(at_most, 100));
+    END IF;
+    IF facts.expired_since IS NOT NULL THEN
+        suspect := @extschema@._inbox_lock_suspect(
+            declared, name, types, contexts, max_attempts, backoff, facts.expired_since);
+    END IF;
+    IF suspect IS NULL OR @extschema@._inbox_is_yielding(suspect) THEN
+        leased := @extschema@._inbox_lease_runs(declared, name, types, contexts, at_most, max_per_context, lease);
+    END IF;
+    IF suspect IS NOT NULL AND leased = '{}' THEN
+        PERFORM @extschema@._inbox_lease_suspect(declared, name, types, contexts, suspect, lease, facts.expired_since);
+        RETURN ARRAY[suspect];
+    ELSIF suspect IS NOT NULL THEN
+        PERFORM @extschema@._inbox_note_yield(suspect, lease, has_more => cardinality(leased) = at_most);
+    END IF;
     RETURN leased;
 END $$;
 
@@ -9062,7 +9159,8 @@ COMMENT ON FUNCTION @extschema@.inbox_fail_attempt IS
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0 WHERE m.id = message.id;
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0, leased_alone = false
+    WHERE m.id = message.id;
     PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 

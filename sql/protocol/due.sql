@@ -1,0 +1,141 @@
+-- Finds and locks the messages that a poll can return. All functions expect the declarations to be locked, and skip
+-- what another transaction has locked, so they never find a message whose handler is running.
+
+-- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
+--
+--     types          the names under which the consumer's lines are queued
+--     contexts       if not NULL, it only looks at these contexts
+--     plain_queues   the queues of _inbox_due in which it looks for plain messages
+--     line_queues    the same for messages with a context
+--     since          the due time at which the search starts. Afterwards, that of the first message, for the next
+--                    search. While a snapshot is held, the index has entries of all messages that were processed, and
+--                    a poll should pass them only once
+--     messages       the ids of their records, the oldest first
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
+    consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
+    INOUT since timestamptz, OUT messages bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    IF contexts IS NOT NULL THEN
+        -- The candidates of each context are its head and its first due retry.
+        messages := ARRAY(
+            SELECT d.id
+            FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
+            CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context
+                LIMIT 1) AS i
+            CROSS JOIN LATERAL (
+                SELECT l.head AS id FROM @extschema@._inbox_line l WHERE l.id = i.id
+                UNION ALL (
+                    SELECT r.id FROM @extschema@._inbox_retries_by_time r
+                    WHERE r.instance = i.id AND r.next_attempt_at <= now ORDER BY r.next_attempt_at LIMIT 1)) AS m
+            CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
+            WHERE (d.queue = ANY (line_queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            ORDER BY d.due_at, d.id LIMIT at_most);
+        RETURN;
+    END IF;
+    -- Reads the front of each queue, and merges them. A READY message only counts if it is still the head of its line.
+    SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
+    FROM (
+        SELECT d.id, d.due_at
+        FROM (
+            SELECT consumer, true, unnest(plain_queues)
+            UNION ALL
+            SELECT t.name, false, unnest(line_queues) FROM unnest(types) AS t (name)) AS q (name, is_plain, queue)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.due_at FROM @extschema@._inbox_due o
+            WHERE o.queued_under = q.name AND o.is_plain = q.is_plain AND o.queue = q.queue
+              AND o.due_at BETWEEN since AND CASE q.queue WHEN 'READY' THEN 'infinity' ELSE now END
+              AND (q.is_plain OR (
+                  SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
+                  WHERE l.id = o.instance))
+            ORDER BY o.due_at, o.id LIMIT at_most) AS d
+        ORDER BY d.due_at, d.id LIMIT at_most) AS f;
+END $$;
+
+-- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
+-- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+--
+--     1. A finds a message that is due.
+--     2. B leases it, or records a failure with a backoff, and commits.
+--     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
+--
+--     tried           the retries that this poll has met already
+--     wants_expired   whether it looks for messages whose lease has expired, or for those without one
+--     heads           the heads and plain messages that it has locked
+--     retries         the retries of lines, for which it has only locked the instance
+--     lines           the instance of each of those
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
+    due bigint[], tried bigint[], wants_expired boolean, at_most integer,
+    OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    SELECT coalesce(array_agg(h.id) FILTER (WHERE NOT h.is_retry), '{}'), array_agg(h.id) FILTER (WHERE h.is_retry),
+        array_agg(h.instance) FILTER (WHERE h.is_retry)
+    INTO heads, retries, lines
+    FROM (
+        SELECT m.* FROM unnest(due) AS d (id)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance,
+                o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+            FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+        WHERE CASE
+            WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+            WHEN m.instance IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                THEN false
+            ELSE m.is_retry OR (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                  AND (o.leased_until IS NOT NULL OR o.leased_alone) = wants_expired
+                  AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                FOR UPDATE SKIP LOCKED)
+        END
+        LIMIT at_most) AS h;
+END $$;
+
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
+-- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
+-- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
+    INOUT since timestamptz, OUT heads bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    reach         bigint := at_most;
+    requeues_left integer := greatest(at_most, 100);
+    line_queues   text[] := queues;
+    search        record;
+    locked        record;
+    requeued      bigint[];
+    tried         bigint[] := '{}';
+BEGIN
+    LOOP
+        search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
+        since := search.since;
+        heads := '{}';
+        EXIT WHEN search.messages = '{}';
+        locked := @extschema@._inbox_lock_due(search.messages, tried, 'LEASED' = ANY (queues), at_most);
+        heads := locked.heads;
+        IF locked.retries IS NOT NULL THEN
+            requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
+            PERFORM @extschema@._inbox_try_requeue(declared, requeued);
+            -- They have new due times, which are earlier if the clock was set back.
+            SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
+            INTO since FROM unnest(requeued) AS r (id);
+            tried := tried || locked.retries;
+            requeues_left := requeues_left - greatest(cardinality(requeued), 1);
+            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+                line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
+            END IF;
+        ELSE
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(search.messages) < reach;
+            reach := reach * 4;
+        END IF;
+    END LOOP;
+END $$;

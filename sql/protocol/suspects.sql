@@ -1,0 +1,96 @@
+-- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
+-- lease expires too, it has failed.
+--
+-- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
+-- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
+-- previous suspect has held them up. Thus neither side starves, however slow the handlers or long the backlog.
+--
+--     yields_since   yields_until   the suspect
+--     ------------   ------------   ---------------------------------------------------------
+--     NULL           NULL           does not yield
+--     set            NULL           will yield, because a poll has leased a suspect at that time
+--     set            set            has been yielding since a poll first came to it
+--
+-- All functions expect the declarations to be locked.
+
+-- Locks the oldest suspect, or returns none. On its way, it records up to 100 crashes.
+--
+--     since   when the oldest lease has expired
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
+    backoff interval, since timestamptz)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    suspect bigint;
+    message @extschema@.sequenced_message;
+    failure @extschema@.sequenced_message;
+BEGIN
+    FOR failures IN 1 .. 100 LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        IF message.leased_until IS NULL OR NOT message.leased_alone THEN
+            RETURN suspect;
+        END IF;
+        failure := @extschema@._inbox_without_content(message);
+        failure.last_error := 'the lease expired: the consumer crashed while it handled the message, or never took it';
+        PERFORM @extschema@._inbox_fail_claimed(
+            CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), failure, NULL, true, 'crash', max_attempts,
+            backoff);
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Whether the other due messages go before a suspect.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_yielding(suspect bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = suspect AND now BETWEEN m.yields_since AND coalesce(m.yields_until, 'infinity'));
+END $$;
+
+-- Notes that a poll has returned other messages instead of a suspect. The first such poll shows for how long the
+-- previous suspect has held them up. They get as much time, up to a lease. After a fast suspect, they still get a
+-- hundredth of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be
+-- locked.
+--
+--     has_more   whether the poll was full. A short one ends the wait: under steady traffic, hardly any is empty
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_yield(suspect bigint, lease interval, has_more boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    until timestamptz;
+BEGIN
+    IF has_more THEN
+        SELECT now + least(lease, greatest(lease / 100, now - m.yields_since)) INTO until
+        FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        UPDATE @extschema@.sequenced_message m SET yields_until = until WHERE m.id = suspect AND m.yields_until IS NULL;
+    ELSE
+        UPDATE @extschema@.sequenced_message m SET yields_since = NULL, yields_until = NULL WHERE m.id = suspect;
+    END IF;
+END $$;
+
+-- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
+-- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
+--
+--     since   as in _inbox_lock_suspect()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], suspect bigint, lease interval,
+    since timestamptz)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    until    timestamptz := now + lease;
+    suspects bigint[] := suspect
+        || (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 10, since)).heads;
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET yields_since = now, yields_until = NULL,
+        leased_until = CASE m.id WHEN suspect THEN until ELSE m.leased_until END,
+        leased_alone = m.leased_alone OR m.id = suspect
+    WHERE m.id = ANY (suspects);
+END $$;
