@@ -16,6 +16,8 @@ caller=$PWD
 
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
+released_program=tests/programs/0.7.0/python/program.py
+pytest=pytest==9.2.0
 export PYTHONDONTWRITEBYTECODE=1
 
 # pip_install VENV ARGUMENT…
@@ -43,10 +45,10 @@ build() {
 }
 
 lint() {
-    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3
+    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 "$pytest"
     "$venv/bin/ruff" check --quiet --no-cache examples scripts sdk tests
     "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
-        examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
+        examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py "$released_program"
 }
 
 package() {
@@ -61,14 +63,31 @@ same_as_wheel() {
     say "ok python installs from a $1"
 }
 
+# run_pytest ARGUMENT…: tests the installed package, and not its source.
+run_pytest() {
+    "$folder/venv/bin/pip" freeze --disable-pip-version-check | grep -i '^django=\|^sqlalchemy=' | xargs
+    DATABASE_URL=postgres:///postgres timeout 900 "$folder/venv/bin/pytest" --quiet -p no:cacheprovider \
+        --config-file=sdk/python/pyproject.toml --override-ini=pythonpath= "$@"
+}
+
+# run_released_program EDITION: the program installs inbox.sql itself, unless it finds the extension.
+run_released_program() (
+    export PGDATABASE=python_$$
+    trap 'on_database postgres --command="DROP DATABASE $PGDATABASE WITH (FORCE)"' EXIT
+    on_database postgres --command="CREATE DATABASE $PGDATABASE"
+    [ "$1" != extension ] || on_database "$PGDATABASE" --command='CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox'
+    timeout 300 "$folder/venv/bin/python" "$released_program"
+    say "ok 0.7.0 python, $1"
+)
+
 test_package() {
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
     package "$folder"
     make_venv "$folder/venv"
-    # Constraints cannot have extras.
-    pip_install "$folder/venv" --no-compile --constraint <(sed 's/\[.*\]//' "$requirements") asyncpg \
-        "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[django,sqlalchemy]"
+    # It gets the newest Django and SQLAlchemy that run on this Python. Constraints cannot have extras.
+    pip_install "$folder/venv" --no-compile --constraint <(sed '/^Django\|^SQLAlchemy/d; s/\[.*\]//' "$requirements") "$pytest" \
+        "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
     for file in client/inbox.sql LICENSE-APACHE LICENSE-MIT sdk/python/sequential_inbox/py.typed; do
         cmp "$file" "$folder"/venv/lib/*/site-packages/sequential_inbox/"${file##*/}"
     done
@@ -81,15 +100,18 @@ test_package() {
     git -C "$folder/repository" -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --message=test
     same_as_wheel git-url "git+file://$folder/repository#subdirectory=sdk/python"
 
-    cp --recursive sdk/python/tests "$folder"
-    sed 's/^from psycopg_consumer import/from sequential_inbox import/' tests/programs/0.6.0/python/worker.py \
-        >"$folder/tests/worker_of_0_6_0.py"
-    cd "$folder/tests"
+    export PYTHONPYCACHEPREFIX=$folder/bytecode
     unset PYTHONDONTWRITEBYTECODE
-    run_page_program docs/python.md ../venv/bin/python -c "$(page_code docs/python.md python)"
+    run_page_program docs/python.md "$folder/venv/bin/python" -c "$(page_code docs/python.md python)"
     for edition in extension inbox.sql; do
-        timeout 900 ../venv/bin/python run.py "$edition"
+        run_released_program "$edition"
+        run_pytest sdk/python/tests --edition="$edition"
     done
+
+    # The package uses private parts of both. Django has had a pool since 5.1.
+    mapfile -t oldest < <(grep -oP '"\K(Django|SQLAlchemy\S*?)>=[0-9.]+' sdk/python/pyproject.toml | sed 's/>=/==/')
+    pip_install "$folder/venv" --no-compile "${oldest[@]}"
+    run_pytest sdk/python/tests/test_{django,sqlalchemy}.py -k 'not back_to_the_pool'
 }
 
 case ${1:-} in

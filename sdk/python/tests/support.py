@@ -1,8 +1,7 @@
 """What the tests share."""
 
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -42,16 +41,6 @@ def until(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.05)
-
-
-@contextmanager
-def raises(kind: type[BaseException], text: str = "") -> Iterator[None]:
-    try:
-        yield
-    except kind as error:
-        assert text in str(error), error
-    else:
-        raise AssertionError(f"expected {kind.__name__}")
 
 
 def check_basics(process: Callable[[Message], object], drain: Callable[[], object]) -> None:

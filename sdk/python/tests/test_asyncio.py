@@ -8,9 +8,10 @@ from unittest.mock import patch
 
 from psycopg import AsyncConnection
 from psycopg_pool import AsyncConnectionPool
+from pytest import raises
 from sequential_inbox import AsyncConsumer, Message, Permanent
 
-from support import BOOK, NEVER, PATIENCE, check_basics, fail_once, last_error, ledger, raises, value
+from support import BOOK, NEVER, PATIENCE, check_basics, fail_once, last_error, ledger, value
 
 
 @contextmanager

@@ -1,14 +1,21 @@
 """sequential_inbox.django, with the ORM."""
 
+import os
 import threading
 from contextlib import suppress
 from typing import Any
 
+import django
+from django.conf import settings
 from django.db import Error, connection, connections, models, transaction
+from pytest import raises
 from sequential_inbox import Message
 from sequential_inbox import django as inbox
 
-from support import NEVER, PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, raises, skip_backoff, value
+from support import NEVER, PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, skip_backoff, value
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}})
+django.setup()
 
 
 class Entry(models.Model):
@@ -83,14 +90,14 @@ def test_workers_give_their_connections_back_to_the_pool() -> None:
 def test_nothing_is_acknowledged_that_an_outer_transaction_can_undo() -> None:
     consumer = inbox.Consumer("plain", book)
     with transaction.atomic():
-        with raises(RuntimeError, "durable"):
+        with raises(RuntimeError, match="durable"):
             consumer.process(Message("m"))
         consumer.put(Message("stored"))
         transaction.set_rollback(True)
     assert value("SELECT array_agg(idempotence_id) FROM inbox.inbox_messages") == ["stored"]
     transaction.set_autocommit(False)
     try:
-        with raises(RuntimeError, "autocommit"):
+        with raises(RuntimeError, match="autocommit"):
             consumer.process(Message("m"))
     finally:
         transaction.set_autocommit(True)

@@ -6,15 +6,17 @@ import sys
 import threading
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
 from psycopg import Connection, InterfaceError
 from psycopg.rows import dict_row
 from psycopg_pool import ConnectionPool
+from pytest import raises
 from sequential_inbox import Consumer, Message, Permanent, Postpone
 
-from support import BOOK, PATIENCE, TIMEOUT, book, check_basics, drain, fail_once, last_error, ledger, raises, until, value
+from support import BOOK, PATIENCE, TIMEOUT, book, check_basics, drain, fail_once, last_error, ledger, until, value
 
 pool: ConnectionPool[Any] = ConnectionPool(min_size=1, kwargs={"row_factory": dict_row}, open=True)
 
@@ -37,7 +39,9 @@ def test_duplicate_failure_and_early_message() -> None:
 
 def test_the_program_of_0_6_0_runs_with_a_new_import() -> None:
     value("SELECT inbox.inbox_put('billing', 'stored', 'another order', NULL)")  # shows that work() has begun
-    with subprocess.Popen([sys.executable, "worker_of_0_6_0.py"], env=os.environ | {"DATABASE_URL": ""}) as worker:
+    program = (Path(__file__).parents[3] / "tests/programs/0.6.0/python/worker.py").read_text()
+    program = program.replace("from psycopg_consumer import", "from sequential_inbox import")
+    with subprocess.Popen([sys.executable, "-c", program], env=os.environ | {"DATABASE_URL": ""}) as worker:
         try:
             until(lambda: worker.poll() is not None or ledger() == ["evt-1", "evt-2", "stored"])
         finally:
@@ -71,7 +75,7 @@ def test_nothing_that_the_handler_keeps_reaches_the_connection() -> None:
     assert Consumer(pool, "plain", handle).process(Message("m")) == "processed"
     db, cursor, execute, *connections = kept
     for use in [cursor.execute, execute, *(lambda *values, it=it: it.execute(*values) for it in connections)]:
-        with raises(InterfaceError, "the handler has ended"):
+        with raises(InterfaceError, match="the handler has ended"):
             use(BOOK, ["late"])
     with raises(InterfaceError):
         db.close()
@@ -98,7 +102,7 @@ def test_an_async_handler_is_never_a_success() -> None:
     async def handle(*_: object) -> None:
         raise AssertionError
 
-    with raises(TypeError, "AsyncConsumer"):
+    with raises(TypeError, match="AsyncConsumer"):
         Consumer(pool, "plain", handle)
     unstarted = handle()
     assert Consumer(pool, "plain", lambda *_: unstarted).process(Message("m")) == "retry"
@@ -114,9 +118,9 @@ def test_wrong_values_are_refused_before_any_sql() -> None:
     for call in consumer.process, consumer.put:
         for name, values in wrong.items():
             for it in values:
-                with raises(TypeError, f"{name} must be"):
+                with raises(TypeError, match=f"{name} must be"):
                     call(replace(Message("m"), **{name: it}))
-        with raises(ValueError, "differ"):
+        with raises(ValueError, match="differ"):
             call(Message("m", payload=b"new", payload_text="old"))
 
 
@@ -127,9 +131,9 @@ def test_a_wrong_policy_is_refused_when_it_is_given() -> None:
         ("lease", timedelta.max), ("timeout", timedelta(0)), ("schema", ""), ("name", None),
     ]
     for name, it in wrong:
-        with raises(Exception, f"{name} must be"):
+        with raises((TypeError, ValueError), match=f"{name} must be"):
             replace(consumer, **{name: it})
-    with raises(ValueError, "concurrency"):
+    with raises(ValueError, match="concurrency"):
         consumer.work(0)
 
 

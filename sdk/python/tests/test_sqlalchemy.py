@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from pytest import raises
 from sequential_inbox import Message
 from sequential_inbox import sqlalchemy as inbox
 from sqlalchemy import create_engine, event, text
@@ -13,7 +14,7 @@ from sqlalchemy.exc import IntegrityError, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from support import PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, raises, skip_backoff, until, value
+from support import PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, skip_backoff, until, value
 
 engine = create_engine("postgresql+psycopg://", pool_size=1, max_overflow=0)
 
@@ -120,16 +121,16 @@ def test_a_statement_that_outlives_its_handler_is_a_failure_and_ends() -> None:
             assert runner.run(inbox.AsyncConsumer(engine, "plain", handle).process(Message(driver))) == "retry"
             assert "while one of its statements was running" in last_error()
             until(lambda: not value(sleepers))
-            with raises(Exception):
+            with raises(SQLAlchemyError):
                 runner.get_loop().run_until_complete(tasks.pop())
 
 
 def test_the_wrong_engine_or_message_is_refused() -> None:
     wrong: Any = create_async_engine("postgresql+asyncpg://")
-    with raises(TypeError, "an Engine"):
+    with raises(TypeError, match="an Engine"):
         inbox.Consumer(wrong, "plain", book)
     wrong = inbox.Message("plain", "m", None, None)
-    with raises(TypeError, "sequential_inbox.Message"):
+    with raises(TypeError, match="sequential_inbox.Message"):
         inbox.Consumer(engine, "plain", book).process(wrong)
 
 
