@@ -1,77 +1,77 @@
 import type { Pool } from "pg";
-import { decisionOf, kindOf, Postpone, sqlstateOf } from "./errors.js";
+import { Backpressure } from "./backpressure.js";
+import { BatchSize, MIN_BATCH } from "./batch-size.js";
+import { sqlstateOf, wrongType } from "./errors.js";
 import { Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
-import { checkedMessage, contentOf, identityOf, type Arguments, type Delivery, type Message } from "./message.js";
-import { checkCount, checkedPolicy, checkName, type Policy } from "./policy.js";
+import { jobOf, type Delivery, type Message } from "./message.js";
+import { checkCount, checkedSettings, MAX_MESSAGES, type Policy, type Settings } from "./policy.js";
+import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
-import { Transaction } from "./transaction.js";
+import { DEADLINE_MS } from "./transaction.js";
 import { Workers } from "./workers.js";
 
-/** `not_taken` is a duplicate, or a message that is stored for later. */
-export type Outcome = "processed" | "not_taken" | "retry" | "postponed" | "dead_letter";
-
-const MAX_POLL = 10_000;
-const FAILED_TAKE_DELAY_MS = 1000;
+/** The workers see ten fast handlers before their first batch, so that slow ones are spread over all of them (W37). */
+const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 
 export class Consumer {
   readonly #pool: Pool;
-  readonly #name: string;
-  readonly #policy: Policy;
-  readonly #inbox: Inbox;
+  readonly #settings: Settings;
   readonly #runner: Runner;
+  readonly #processor: Processor;
+  readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
   readonly #workers = new Set<Workers>();
 
   /** `options.schema` is the inbox's schema, by default `inbox`. */
   constructor(pool: Pool, name: string, handle: HandlerWithSignal, options: Partial<Policy> & { schema?: string } = {}) {
-    const { schema = "inbox" } = options;
-    checkName("the consumer's name", name);
-    checkName("schema", schema);
     this.#pool = pool;
-    this.#name = name;
-    this.#policy = checkedPolicy(options);
-    this.#inbox = new Inbox(pool, schema, name, this.#policy);
-    this.#runner = new Runner(handle, this.#policy, (text) => this.#warn(text));
+    this.#settings = checkedSettings(name, options);
+    this.#runner = new Runner(handle, this.#settings);
+    this.#processor = this.#newProcessor(Infinity, MIN_BATCH);
+    this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings.batchSize);
     if (!pool.listeners("error").includes(logLostConnection)) pool.on("error", logLostConnection);
   }
 
   /** Acknowledge the message if this resolves. If it rejects, repeat it before the next message. */
   async process(delivery: Delivery): Promise<Outcome> {
-    const message = checkedMessage(delivery);
-    const args = { ...identityOf(message), ...(this.#polled.has(delivery) ? {} : contentOf(message)) };
-    let isTaken = false;
-    try {
-      return await Transaction.run(this.#pool, async (transaction) => {
-        isTaken = await this.#inbox.take(transaction, args);
-        if (!isTaken) return "not_taken";
-        await this.#runner.run(transaction, message, () => this.#inbox.done(transaction));
-        return "processed";
-      });
-    } catch (error) {
-      // If the take itself has failed, say after a lock timeout, no handler ran, and no attempt is used.
-      if (!isTaken) return this.#logged(args, error, await this.#postpone(args, FAILED_TAKE_DELAY_MS));
-      const decision = decisionOf(error);
-      return decision instanceof Postpone ? this.#postpone(args, decision.delayMs) : this.#fail(args, error);
+    const outcome = await this.#processor.process(jobOf(delivery, this.#polled.has(delivery)));
+    await this.#considerWorkers([outcome]);
+    return outcome;
+  }
+
+  /**
+   * Returns what process() would return for each message in turn, but up to `batchSize` of them share a transaction.
+   * Acknowledge all if this resolves. If it rejects, repeat all.
+   */
+  async processBatch(deliveries: readonly Delivery[]): Promise<Outcome[]> {
+    if (!Array.isArray(deliveries)) throw wrongType("the messages", "an array", deliveries);
+    const jobs = Array.from(deliveries, (it) => jobOf(it, this.#polled.has(it)));
+    const outcomes: Outcome[] = [];
+    while (outcomes.length < jobs.length) {
+      const next = jobs.slice(outcomes.length, outcomes.length + this.#settings.batchSize);
+      outcomes.push(...(await this.#processor.processNext(next)));
     }
+    await this.#considerWorkers(outcomes);
+    return outcomes;
   }
 
   /** Stores the message for work(), without waiting for a handler. Acknowledge it as after process(). */
   async put(delivery: Delivery): Promise<void> {
-    const message = checkedMessage(delivery);
-    const args = { ...identityOf(message), ...contentOf(message) };
+    const job = jobOf(delivery, false);
     try {
-      if (await this.#inbox.put(args)) for (const workers of this.#workers) workers.wake();
+      await this.#processor.inbox.put(job.args);
+      for (const workers of this.#workers) workers.wake();
     } catch (error) {
       const isInvalid = /^(22...|42704)$/.test(sqlstateOf(error) ?? ""); // no redelivery can fix it
       if (!isInvalid) throw error;
-      await this.#fail(args, error);
+      await this.#processor.fail(job, error);
     }
   }
 
   /** Leases due messages for process(), one of each context. More can be due, even if it returns fewer. */
   async poll(maxMessages: number): Promise<Message[]> {
-    const messages = await this.#inbox.poll(maxMessages);
+    const messages = await this.#processor.inbox.poll(maxMessages, 1);
     for (const message of messages) this.#polled.add(message);
     return messages;
   }
@@ -82,7 +82,7 @@ export class Consumer {
    * It survives an outage, but rejects if the inbox is not installed.
    */
   async work(concurrency = 4, stop?: AbortSignal): Promise<void> {
-    checkCount("the concurrency", concurrency, MAX_POLL);
+    checkCount("the concurrency", concurrency, MAX_MESSAGES);
     if (stop === undefined) {
       const signals = listenForSignals();
       return this.#work(concurrency, signals.stop).finally(signals.unlisten);
@@ -90,57 +90,31 @@ export class Consumer {
     return this.#work(concurrency, stop);
   }
 
+  /**
+   * For a liveness probe: true while work() runs, unless handlers that have outlived their lease hold all its workers.
+   * An outage of the database does not change it, because a restart would not help.
+   */
+  isAlive(): boolean {
+    return [...this.#workers].some((it) => it.isAlive);
+  }
+
   async #work(concurrency: number, stop: AbortSignal): Promise<void> {
-    const source = {
-      leaseMs: this.#policy.leaseMs,
-      poll: (maxMessages: number) => this.#pollThroughOutage(maxMessages),
-      handle: (message: Message) => this.#workOn(message, stop),
-    };
-    const workers = new Workers();
+    const processor = this.#newProcessor(this.#settings.leaseMs + DEADLINE_MS, FIRST_SIZE_OF_WORK);
+    const workers = new Workers(processor, this.#settings, concurrency, stop, (it) => this.#backpressure.report(it));
     this.#workers.add(workers);
-    await workers.run(source, concurrency, stop).finally(() => this.#workers.delete(workers));
+    await workers.run().finally(() => this.#workers.delete(workers));
   }
 
-  async #pollThroughOutage(maxMessages: number): Promise<Message[]> {
-    try {
-      return await this.poll(maxMessages);
-    } catch (error) {
-      const sqlstate = sqlstateOf(error);
-      if (sqlstate === "3F000" || sqlstate === "42883") {
-        throw new Error(`the inbox is not installed, or is too old: ${error}`, { cause: error });
-      }
-      this.#warn(`cannot poll: ${error}`);
-      return [];
-    }
+  #newProcessor(patienceMs: number, firstSize: number): Processor {
+    const inbox = new Inbox(this.#pool, this.#settings, patienceMs);
+    return new Processor(inbox, this.#runner, this.#settings, new BatchSize(firstSize, this.#settings.batchSize));
   }
 
-  async #workOn(message: Message, stop: AbortSignal): Promise<void> {
-    try {
-      if (stop.aborted) await this.#postpone(identityOf(message), 0); // another process need not wait for the lease
-      else await this.process(message);
-    } catch (error) {
-      this.#logged(identityOf(message), error, "it comes back after its lease");
-    }
-  }
-
-  async #postpone(args: Arguments, delayMs: number): Promise<Outcome> {
-    const recorded = await this.#inbox.postpone(args, delayMs);
-    return ({ retry: "postponed", dead_letter: "dead_letter", ignored: "not_taken" } as const)[recorded];
-  }
-
-  async #fail(args: Arguments, error: unknown): Promise<Outcome> {
-    const recorded = await this.#inbox.recordFailure(args, error);
-    return this.#logged(args, error, recorded === "ignored" ? "not_taken" : recorded);
-  }
-
-  /** Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it. */
-  #logged<Result extends string>({ id }: Arguments, error: unknown, result: Result): Result {
-    this.#warn(`message ${JSON.stringify(id)} failed with ${kindOf(error)}: ${result}`);
-    return result;
-  }
-
-  #warn(text: string): void {
-    console.warn(`${this.#name}: ${text}`);
+  /** A message that is not processed may be stored, and is then theirs. */
+  async #considerWorkers(outcomes: Outcome[]): Promise<void> {
+    if (outcomes.every((it) => it === "processed")) return;
+    for (const workers of this.#workers) workers.wakeFromLongWait();
+    await this.#backpressure.yield(outcomes.filter((it) => it === "not_taken").length);
   }
 }
 

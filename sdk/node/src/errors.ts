@@ -7,7 +7,7 @@ export class Permanent extends Error {
   override name = "Permanent";
 }
 
-/** Throw it in a handler to get the message again after the delay. That uses no attempt, and its context waits. */
+/** Throw it in a handler to get the message again after the delay, at least 100 ms. That uses no attempt. */
 export class Postpone extends Error {
   override name = "Postpone";
   readonly delayMs: number;

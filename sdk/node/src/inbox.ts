@@ -3,50 +3,92 @@
 import { escapeIdentifier, type Pool } from "pg";
 import { decisionOf, describe, Permanent, sqlstateOf } from "./errors.js";
 import type { Arguments, Message } from "./message.js";
-import type { Policy } from "./policy.js";
+import type { Settings } from "./policy.js";
 import { escapeNonAscii, replaceInvalid, storedKey } from "./text.js";
 import { interval } from "./time.js";
-import { Transaction } from "./transaction.js";
+import { DEADLINE_MS, isOutage, Transaction } from "./transaction.js";
 
 type Recorded = "retry" | "dead_letter" | "ignored";
 
+const PUT_REPEATS = 20;
+const PUT_REPEAT_MS = 30_000;
+
+/** The name of each argument of inbox_take() in inbox_take_batch(). */
+const ARRAYS = {
+  id: "ids",
+  context: "contexts",
+  type: "types",
+  position: "positions",
+  payload: "payloads",
+  message_key: "message_keys",
+  headers: "headers",
+};
+
 export class Inbox {
   readonly #pool: Pool;
-  readonly #schema: string;
-  readonly #consumer: string;
-  readonly #policy: Policy;
+  readonly #settings: Settings;
+  readonly #patienceMs: number;
 
-  constructor(pool: Pool, schema: string, consumer: string, policy: Policy) {
+  /** `patienceMs` is the deadline of the statements that can wait for a handler's work (W28). */
+  constructor(pool: Pool, settings: Settings, patienceMs: number) {
     this.#pool = pool;
-    this.#schema = escapeIdentifier(schema);
-    this.#consumer = storedKey(consumer);
-    this.#policy = policy;
+    this.#settings = settings;
+    this.#patienceMs = patienceMs;
+  }
+
+  connect(): Promise<Transaction> {
+    return Transaction.connect(this.#pool);
   }
 
   take(transaction: Transaction, message: Arguments): Promise<boolean> {
     return this.#call(transaction, "inbox_take", message);
   }
 
+  /** Either all messages have their content, or none. */
+  takeBatch(transaction: Transaction, messages: Arguments[]): Promise<boolean[]> {
+    const given = Object.entries(ARRAYS).filter(([name]) => messages.some((it) => name in it));
+    const arrays = given.map(([name, plural]) => [plural, messages.map((it) => it[name])]);
+    return this.#call(transaction, "inbox_take_batch", Object.fromEntries(arrays));
+  }
+
   async done(transaction: Transaction): Promise<void> {
-    await transaction.query(`SELECT ${this.#schema}.inbox_done()`);
+    transaction.commitDeadlineMs = this.#patienceMs; // COMMIT runs the handler's deferred triggers
+    await transaction.query(`SELECT ${this.#qualified("inbox_done")}()`);
   }
 
-  put(message: Arguments): Promise<boolean> {
-    return this.#commit("inbox_put", message);
+  /** It is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */
+  async put(message: Arguments): Promise<void> {
+    const end = performance.now() + PUT_REPEAT_MS;
+    for (let repeats = 0; ; repeats++) {
+      const transaction = await this.connect();
+      try {
+        return void (await transaction.run(() => this.#call(transaction, "inbox_put", message)));
+      } catch (error) {
+        if (!isOutage(error) || repeats === PUT_REPEATS || performance.now() >= end) throw error;
+      }
+    }
   }
 
-  poll(maxMessages: number): Promise<Message[]> {
-    const { leaseMs, maxAttempts, backoffMs } = this.#policy;
+  async poll(maxMessages: number, maxPerContext: number): Promise<Message[]> {
+    const { name, leaseMs, maxAttempts, backoffMs } = this.#settings;
     const sql = `
       SELECT id, context, payload, payload_text AS "payloadText", type, "position", message_key AS "messageKey",
         headers, attempts, alone, message_id AS "messageId"
-      FROM ${this.#schema}.inbox_poll($1, $2, lease => $3, max_attempts => $4, backoff => $5, max_per_context => 1)`;
-    const values = [this.#consumer, maxMessages, interval(leaseMs), maxAttempts, interval(backoffMs)];
-    return Transaction.run(this.#pool, (transaction) => transaction.query<Message>(sql, values));
+      FROM ${this.#qualified("inbox_poll")}($1, $2, lease => $3, max_attempts => $4, backoff => $5, max_per_context => $6)`;
+    const values = [storedKey(name), maxMessages, interval(leaseMs), maxAttempts, interval(backoffMs), maxPerContext];
+    const transaction = await this.connect();
+    return transaction.run(() => transaction.query<Message>(sql, values));
   }
 
   postpone(message: Arguments, delayMs: number): Promise<Recorded> {
     return this.#commit("inbox_postpone", { ...message, delay: interval(delayMs) });
+  }
+
+  /** Ends the lease of a polled message, and of the rest of its run. */
+  async giveBack(message: Arguments, lockTimeoutMs?: number): Promise<void> {
+    const transaction = await this.connect();
+    const args = { ...message, delay: interval(0) };
+    await transaction.run(() => this.#call(transaction, "inbox_postpone", args, DEADLINE_MS), lockTimeoutMs);
   }
 
   async recordFailure(message: Arguments, error: unknown): Promise<Recorded> {
@@ -56,8 +98,8 @@ export class Inbox {
         ...message,
         error: text,
         sqlstate: isPermanent ? null : sqlstateOf(error), // a conflict would be retried
-        max_attempts: isPermanent ? 1 : this.#policy.maxAttempts,
-        backoff: interval(this.#policy.backoffMs),
+        max_attempts: isPermanent ? 1 : this.#settings.maxAttempts,
+        backoff: interval(this.#settings.backoffMs),
       });
     const text = replaceInvalid(describe(error));
     try {
@@ -68,15 +110,20 @@ export class Inbox {
     }
   }
 
-  #commit<T>(name: string, args: Arguments): Promise<T> {
-    return Transaction.run(this.#pool, (transaction) => this.#call(transaction, name, args));
+  async #commit<T>(name: string, args: Arguments): Promise<T> {
+    const transaction = await this.connect();
+    return transaction.run(() => this.#call(transaction, name, args));
   }
 
-  async #call<T>(transaction: Transaction, name: string, args: Arguments): Promise<T> {
-    const all = { consumer: this.#consumer, ...args };
+  async #call<T>(transaction: Transaction, name: string, args: Arguments, deadlineMs = this.#patienceMs): Promise<T> {
+    const all = { consumer: storedKey(this.#settings.name), ...args };
     const placeholders = Object.keys(all).map((key, index) => `"${key}" => $${index + 1}`);
-    const sql = `SELECT ${this.#schema}.${name}(${placeholders.join(", ")}) AS result`;
-    const [row] = await transaction.query(sql, Object.values(all));
+    const sql = `SELECT ${this.#qualified(name)}(${placeholders.join(", ")}) AS result`;
+    const [row] = await transaction.query(sql, Object.values(all), deadlineMs);
     return row?.result;
+  }
+
+  #qualified(name: string): string {
+    return `${escapeIdentifier(this.#settings.schema)}.${name}`;
   }
 }

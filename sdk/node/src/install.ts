@@ -10,10 +10,12 @@ const SETTINGS = "SELECT set_config('inbox_install.schema', $1, true), set_confi
 export async function install(pool: Pool, { schema = "inbox" }: { schema?: string } = {}): Promise<void> {
   checkName("schema", schema);
   const script = await readFile(join(__dirname, "inbox.sql"), "utf8");
-  await Transaction.run(pool, async (transaction) => {
+  const transaction = await Transaction.connect(pool);
+  transaction.commitDeadlineMs = Infinity;
+  await transaction.run(async () => {
     // After waiting for another installation, the script must see what that has created.
     await transaction.query("SET TRANSACTION ISOLATION LEVEL READ COMMITTED");
     await transaction.query(SETTINGS, [schema]);
-    await transaction.query(script);
+    await transaction.query(script, [], Infinity);
   });
 }

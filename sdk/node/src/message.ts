@@ -36,8 +36,30 @@ export interface Delivery extends Omit<Message, "id" | "context" | "position" | 
 /** The arguments of a function of the inbox, by name. */
 export type Arguments = Record<string, unknown>;
 
-/** Returns a copy for the handler. It throws for a wrong type, which pg would convert to some text. */
-export function checkedMessage(delivery: Delivery): Message {
+/** A checked message on its way through the inbox. */
+export interface Job {
+  readonly message: Message;
+  readonly args: Arguments;
+  /** The inbox has its content, so `args` leaves that out. */
+  readonly isPolled: boolean;
+  /** Why it cannot be in a batch. */
+  runsAlone: "suspect" | "failed" | undefined;
+}
+
+export function jobOf(delivery: Delivery, isPolled: boolean): Job {
+  const message = checkedMessage(delivery);
+  const { id, context, type, position, alone } = message;
+  const args = { id, context, type, position, ...(isPolled ? {} : contentOf(message)) };
+  return { message, args, isPolled, runsAlone: isPolled && alone ? "suspect" : undefined };
+}
+
+/** Identifies a message among those of one consumer (W21). */
+export function keyOf({ type, id }: Message): string {
+  return JSON.stringify([type ?? null, id]);
+}
+
+/** Throws for a wrong type, which pg would convert to some text. */
+function checkedMessage(delivery: Delivery): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
   return {
     ...delivery,
@@ -53,12 +75,8 @@ export function checkedMessage(delivery: Delivery): Message {
   };
 }
 
-export function identityOf({ id, context, type, position }: Message): Arguments {
-  return { id, context, type, position };
-}
-
 /** A string is sent as its bytes. The inbox stores the same, and the database's encoding cannot refuse them. */
-export function contentOf({ payload, payloadText, messageKey, headers }: Message): Arguments {
+function contentOf({ payload, payloadText, messageKey, headers }: Message): Arguments {
   return {
     payload: optional(payloadText, bytesOf) ?? payload,
     message_key: messageKey,

@@ -10,16 +10,38 @@ export interface Policy {
   leaseMs: number;
   /** A handler that runs longer has failed: its signal is aborted, and its transaction ends. The default is no limit. */
   timeoutMs?: number | undefined;
+  /** How many messages may share a transaction in processBatch() and work(). The default is 1. */
+  batchSize?: number | undefined;
+  /** The longest wait between polls. A longer one lets a serverless database sleep. The default is 1 second. */
+  pollIntervalMs?: number | undefined;
+  /** This long after the stop, work() cancels its handlers and gives their messages back. The default is no limit. */
+  shutdownTimeoutMs?: number | undefined;
 }
 
+export interface Settings extends Policy {
+  name: string;
+  schema: string;
+  batchSize: number;
+  pollIntervalMs: number;
+}
+
+/** The inbox's limit for a poll or a batch. */
+export const MAX_MESSAGES = 10_000;
+
 /** Adds the defaults. A wrong value is refused now, because the inbox would refuse it only at the first failure. */
-export function checkedPolicy(given: Partial<Policy>): Policy {
-  const { maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
+export function checkedSettings(name: string, given: Partial<Policy> & { schema?: string }): Settings {
+  const { schema = "inbox", maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
+  const { batchSize = 1, pollIntervalMs = 1000, shutdownTimeoutMs } = given;
+  checkName("the consumer's name", name);
+  checkName("schema", schema);
   checkCount("maxAttempts", maxAttempts, 2 ** 31 - 1);
   checkRange("backoffMs", backoffMs, 0, MAX_INTERVAL_MS);
   checkRange("leaseMs", leaseMs, 1, MAX_INTERVAL_MS);
   if (timeoutMs !== undefined) checkRange("timeoutMs", timeoutMs, 1, MAX_TIMER_MS);
-  return { maxAttempts, backoffMs, leaseMs, timeoutMs };
+  checkCount("batchSize", batchSize, MAX_MESSAGES);
+  checkRange("pollIntervalMs", pollIntervalMs, 1, MAX_TIMER_MS);
+  if (shutdownTimeoutMs !== undefined) checkRange("shutdownTimeoutMs", shutdownTimeoutMs, 0, MAX_TIMER_MS);
+  return { name, schema, maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, pollIntervalMs, shutdownTimeoutMs };
 }
 
 export function checkCount(name: string, value: number, max: number): void {

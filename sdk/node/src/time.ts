@@ -10,11 +10,33 @@ export function interval(ms: number): string {
 }
 
 export function after(ms: number, action: () => void): NodeJS.Timeout {
-  return setTimeout(action, Math.min(ms, MAX_TIMER_MS));
+  return setTimeout(action, Math.min(Math.max(ms, 0), MAX_TIMER_MS));
 }
 
-export async function waitAtMost(ms: number, event: Promise<unknown>): Promise<void> {
+/** Returns whether the event has happened. */
+export async function waitAtMost(ms: number, event: Promise<unknown>): Promise<boolean> {
   let timer: NodeJS.Timeout | undefined;
-  await Promise.race([event, new Promise<void>((resolve) => (timer = after(ms, resolve)))]);
-  clearTimeout(timer);
+  const timeout = new Promise<boolean>((resolve) => (timer = after(ms, () => resolve(false))));
+  return Promise.race([event.then(() => true), timeout]).finally(() => clearTimeout(timer));
+}
+
+/** Ends the waits that have begun. Unlike a race with a promise, a wait leaves nothing behind if it never rings. */
+export class Bell {
+  readonly #waits = new Set<() => void>();
+
+  ring(): void {
+    for (const end of this.#waits) end();
+  }
+
+  wait(atMostMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      const end = (): void => {
+        clearTimeout(timer);
+        this.#waits.delete(end);
+        resolve();
+      };
+      const timer = after(atMostMs, end);
+      this.#waits.add(end);
+    });
+  }
 }

@@ -1,26 +1,38 @@
 import type { Pool, PoolClient, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
 import { sqlstateOf } from "./errors.js";
+import { ownParsers } from "./parsers.js";
+import { after } from "./time.js";
+
+/** A connection is given up if it takes longer to answer a statement that waits for no handler (W28). */
+export const DEADLINE_MS = 10_000;
+
+const outages = new WeakSet<object>();
+
+/** Whether a transaction has failed because no connection could be opened, or because its connection was unusable. */
+export const isOutage = (error: unknown): boolean => outages.has(Object(error));
 
 /** A transaction on a connection of the pool. */
 export class Transaction {
   readonly client: PoolClient;
+  commitDeadlineMs = DEADLINE_MS;
+  /** Lets the running handler know of abort(). */
+  onAbort: ((reason: Error) => void) | undefined;
   readonly #pool: Pool;
+  #state: "open" | "released" | "discarded" = "open";
   #lost: Error | undefined;
-  #isReleased = false;
+  #killed: Promise<void> | undefined;
+  #reject = (_reason: Error): void => {};
+  /** As the server has last reported it. "I" is kept, because a later BEGIN would start another transaction. */
+  #status: string | undefined;
   readonly #onError = (error: Error): void => void (this.#lost ??= error);
+  readonly #onReady = ({ status }: { status: string }): void => void (this.#status = this.#status === "I" ? "I" : status);
 
-  /** Commits if `work` resolves, and otherwise rolls back. */
-  static async run<T>(pool: Pool, work: (transaction: Transaction) => Promise<T>): Promise<T> {
-    const transaction = new Transaction(pool, await pool.connect());
+  static async connect(pool: Pool): Promise<Transaction> {
     try {
-      await transaction.query("BEGIN");
-      const result = await work(transaction);
-      await transaction.query("COMMIT");
-      transaction.#release(false);
-      return result;
+      return new Transaction(pool, await pool.connect());
     } catch (error) {
-      await transaction.rollBack(error);
+      outages.add(Object(error));
       throw error;
     }
   }
@@ -30,37 +42,103 @@ export class Transaction {
     this.client = client.on("error", this.#onError); // without a listener, a lost connection ends the process
   }
 
-  async query<Row extends QueryResultRow>(sql: string, values?: unknown[]): Promise<Row[]> {
-    if (this.#lost) throw this.#lost; // pg's own error would not say why
-    if (this.#isReleased) throw new Error("the transaction has ended");
-    return (await this.client.query<Row>(sql, values)).rows;
+  /** Commits if `work` resolves, and otherwise rolls back. */
+  async run<T>(work: () => Promise<T>, lockTimeoutMs?: number): Promise<T> {
+    try {
+      return await new Promise<T>((resolve, reject) => {
+        this.#reject = reject;
+        this.#commit(work, lockTimeoutMs).then(resolve, reject);
+      });
+    } catch (error) {
+      await (this.#killed ?? this.rollBack(error));
+      if (this.#state === "discarded") outages.add(Object(error));
+      throw error;
+    }
+  }
+
+  async #commit<T>(work: () => Promise<T>, lockTimeoutMs: number | undefined): Promise<T> {
+    await this.query(lockTimeoutMs === undefined ? "BEGIN" : `BEGIN; SET LOCAL lock_timeout = ${lockTimeoutMs}`);
+    this.client.connection?.on("readyForQuery", this.#onReady); // pg-native has no connection
+    const result = await work();
+    await this.query("COMMIT", [], this.commitDeadlineMs);
+    this.#release("released");
+    return result;
+  }
+
+  async query<Row extends QueryResultRow>(text: string, values: unknown[] = [], deadlineMs = DEADLINE_MS): Promise<Row[]> {
+    this.#checkUsable();
+    let silence: Error | undefined;
+    let verdict: NodeJS.Immediate | undefined;
+    const giveUp = (): void => {
+      silence = this.#lost = new Error(`the database has not answered within ${deadlineMs} ms`);
+      silence.name = "DeadlineError";
+      console.warn(`sequential-inbox: closing a connection: ${silence.message}`);
+      void this.kill({ isSilent: true });
+    };
+    // If the event loop was blocked, the answer may be there. Node reads it after the timers, and before the immediates.
+    const timer = deadlineMs === Infinity ? undefined : after(deadlineMs, () => (verdict = setImmediate(giveUp)));
+    try {
+      return (await this.client.query<Row>({ text, values, types: ownParsers })).rows;
+    } catch (error) {
+      throw silence ?? error;
+    } finally {
+      clearTimeout(timer);
+      clearImmediate(verdict);
+    }
+  }
+
+  /**
+   * Throws if a handler has ended or aborted the transaction. After its ROLLBACK, the next handlers of a batch would
+   * write in autocommit mode. It needs a round trip only if the connection is not known to be idle and intact.
+   */
+  async checkIntact(): Promise<void> {
+    this.#checkUsable();
+    const isIdle = (this.client as { readyForQuery?: boolean }).readyForQuery;
+    if (!isIdle || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
+    if (this.#status === "I") throw new Error("the handler has ended the transaction");
   }
 
   /** Waits for the statements that pg has queued, rolls them back too, and releases the connection. */
   async rollBack(cause: unknown): Promise<void> {
     try {
       await this.query("ROLLBACK");
-      this.#release(sqlstateOf(cause) === "25006"); // a demoted primary: only a new connection finds its successor
+      // After a demotion, only a new connection finds the new primary.
+      this.#release(sqlstateOf(cause) === "25006" ? "discarded" : "released");
     } catch {
-      this.#release(true);
+      this.#release("discarded");
     }
   }
 
+  /** Makes run() reject, whatever its work is waiting for. */
+  abort(reason: Error): void {
+    this.#killed ??= this.kill();
+    this.#reject(reason);
+    this.onAbort?.(reason);
+  }
+
   /** Rolls back without waiting for any statement, by closing the connection. */
-  async kill(): Promise<void> {
-    if (this.#isReleased) return;
-    this.#isReleased = true;
-    const socket = this.client.connection?.stream; // pg-native has none
+  async kill({ isSilent = false } = {}): Promise<void> {
+    if (this.#state !== "open") return;
+    this.#state = "discarded";
+    const socket = this.client.connection?.stream;
     socket?.pause(); // pg sends the next queued statement when it reads a reply
     // A running statement would keep its locks after the close. PgBouncer forwards the request only before it.
-    await cancelStatement(this.#pool, this.client);
+    const cancelled = cancelStatement(this.#pool, this.client).catch(() => {});
+    if (!isSilent) await cancelled;
     this.client.release(true);
     socket?.destroy();
   }
 
-  #release(mustClose: boolean): void {
-    if (this.#isReleased) return;
-    this.#isReleased = true;
-    this.client.off("error", this.#onError).release(mustClose);
+  #checkUsable(): void {
+    if (this.#lost) throw this.#lost; // pg's own error would not say why
+    // A failed handler is rolled back twice. By the second time, the next message can have the connection.
+    if (this.#state !== "open") throw new Error("the transaction has ended");
+  }
+
+  #release(state: "released" | "discarded"): void {
+    if (this.#state !== "open") return;
+    this.#state = state;
+    this.client.connection?.off("readyForQuery", this.#onReady);
+    this.client.off("error", this.#onError).release(state === "discarded");
   }
 }

@@ -1,46 +1,197 @@
-// The loop of Consumer.work().
+// One call of Consumer.work().
 
-import type { Message } from "./message.js";
-import { waitAtMost } from "./time.js";
+import { sqlstateOf } from "./errors.js";
+import * as gate from "./gate.js";
+import { Leases } from "./leases.js";
+import { warn } from "./log.js";
+import { jobOf, type Job } from "./message.js";
+import { MAX_MESSAGES, type Settings } from "./policy.js";
+import type { Processor } from "./processor.js";
+import { runOf, spread } from "./runs.js";
+import { onAbort } from "./signals.js";
+import { after, Bell, waitAtMost } from "./time.js";
+import { DEADLINE_MS } from "./transaction.js";
 
-const POLL_MS = 1000;
-
-export interface Source {
-  leaseMs: number;
-  /** Rejects only if the workers must stop. */
-  poll(maxMessages: number): Promise<Message[]>;
-  /** Never rejects. */
-  handle(message: Message): Promise<void>;
-}
+/** A poll skips a context that the broker's reader has locked for a moment, so the first waits are short (W19). */
+const FIRST_WAIT_MS = 10;
+const LONG_WAIT_MS = 1000;
+const FAILED_POLL_WAIT_MS = 1000;
+/** After this time, a worker gives back what it has not started, for other workers to take (W38). */
+const SHARE_MS = 1000;
 
 export class Workers {
-  #wake = (): void => {};
+  readonly #processor: Processor;
+  readonly #settings: Settings;
+  readonly #concurrency: number;
+  readonly #stop: AbortSignal;
+  readonly #report: (finished: number) => void;
+  readonly #leases: Leases;
+  readonly #running = new Set<Promise<void>>();
+  readonly #woken = new Bell();
+  readonly #stopped = new Bell();
+  /** The last wait after an empty poll, or 0 after a wake-up. */
+  #waitMs = 0;
+  #hadResult = false;
 
-  /** Ends the wait for the next poll. */
-  wake(): void {
-    this.#wake();
+  /** `report` is that of Backpressure. */
+  constructor(processor: Processor, settings: Settings, concurrency: number, stop: AbortSignal, report: (finished: number) => void) {
+    this.#processor = processor;
+    this.#settings = settings;
+    this.#concurrency = concurrency;
+    this.#stop = stop;
+    this.#report = report;
+    this.#leases = new Leases(processor.inbox, settings);
   }
 
-  async run(source: Source, concurrency: number, stop: AbortSignal): Promise<void> {
-    const running = new Set<Promise<void>>();
-    try {
-      while (!stop.aborted) {
-        // Before the poll, which can miss a message that is put or released while it runs.
-        const woken = new Promise<void>((resolve) => (this.#wake = resolve));
-        const due = running.size < concurrency ? await source.poll(concurrency - running.size) : [];
-        for (const message of due) {
-          const job: Promise<void> = source.handle(message).then(() => {
-            running.delete(job);
-            this.wake();
-          });
-          running.add(job);
-          // A crash now counts against this message, so start no other handler, unless it hangs.
-          if (message.alone) await waitAtMost(source.leaseMs, job);
-        }
-        if (due.length === 0) await waitAtMost(POLL_MS, woken);
+  get isBusy(): boolean {
+    return this.#running.size > 0 || this.#hadResult;
+  }
+
+  get isAlive(): boolean {
+    return this.#processor.overdue < this.#concurrency;
+  }
+
+  /** Ends the wait for the next poll. */
+  readonly wake = (): void => {
+    this.#waitMs = 0;
+    this.#woken.ring();
+  };
+
+  wakeFromLongWait(): void {
+    if (this.#waitMs > LONG_WAIT_MS) this.wake();
+  }
+
+  async run(): Promise<void> {
+    const { shutdownTimeoutMs } = this.#settings;
+    let timer: NodeJS.Timeout | undefined;
+    let unlisten = (): void => {};
+    await new Promise<void>((resolve, reject) => {
+      const cancel = (): void => {
+        this.#processor.cancel(Object.assign(new Error("the shutdown timeout has passed"), { name: "AbortError" }));
+        timer = after(DEADLINE_MS, resolve); // for giving back, which may not even get a connection
+      };
+      unlisten = onAbort(this.#stop, () => {
+        if (shutdownTimeoutMs !== undefined) timer = after(shutdownTimeoutMs, cancel);
+        this.#stopped.ring();
+        this.wake();
+      });
+      this.#loop().finally(() => this.#finish()).then(resolve, reject);
+    }).finally(() => {
+      unlisten();
+      clearTimeout(timer);
+    });
+  }
+
+  async #loop(): Promise<void> {
+    while (!this.#stop.aborted) {
+      if (gate.isClosed()) gate.whenOpen(this.wake);
+      if (gate.isClosed() || this.#running.size === this.#concurrency) {
+        await this.#woken.wait(Infinity);
+        continue;
       }
-    } finally {
-      await Promise.all(running);
+      this.#waitMs = Math.min(Math.max(2 * this.#waitMs, FIRST_WAIT_MS), this.#settings.pollIntervalMs);
+      try {
+        const suspect = await gate.track(this.#poll());
+        if (suspect) await this.#runAlone(suspect);
+      } catch (error) {
+        await this.#afterFailedPoll(error);
+        continue;
+      }
+      // A wake-up during the poll counts, because the poll can miss a message that is put or released meanwhile.
+      if (this.#hadResult) this.#waitMs = 0;
+      else if (this.#waitMs > 0) await this.#woken.wait(this.#waitMs);
     }
+  }
+
+  /** Starts what is due. Returns a suspect instead, after closing the gate for it. */
+  async #poll(): Promise<Job | undefined> {
+    const [idle, size] = [this.#concurrency - this.#running.size, this.#processor.size.current];
+    await this.#leases.giveBackOwed();
+    const due = await this.#processor.inbox.poll(Math.min(idle * size, MAX_MESSAGES), size);
+    this.#setHadResult(due.length > 0);
+    const jobs = due.map((it) => jobOf(it, true));
+    const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
+    if (suspect === undefined) {
+      for (const share of spread(jobs, idle)) void this.#start(share);
+    } else if (gate.isClosed()) {
+      await this.#leases.giveBack(jobs);
+    } else {
+      gate.close();
+      return suspect;
+    }
+    return undefined;
+  }
+
+  async #runAlone(suspect: Job): Promise<void> {
+    const { leaseMs } = this.#settings;
+    const leaseEnd = performance.now() + leaseMs;
+    // If its lease expired while another consumer's poll hangs, that would count as a crash.
+    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - performance.now(), this.#start([suspect]));
+    else await this.#leases.giveBack([suspect]);
+    await gate.open();
+  }
+
+  async #afterFailedPoll(error: unknown): Promise<void> {
+    this.#setHadResult(false);
+    const sqlstate = sqlstateOf(error);
+    if (sqlstate === "3F000" || sqlstate === "42883") {
+      throw new Error(`the inbox is not installed, or is too old: ${error}`, { cause: error });
+    }
+    warn(this.#settings, `cannot poll: ${error}`);
+    if (!this.#stop.aborted) await this.#stopped.wait(FAILED_POLL_WAIT_MS);
+  }
+
+  async #finish(): Promise<void> {
+    this.#setHadResult(false);
+    await Promise.all(this.#running);
+    await this.#leases.giveBackOwed().catch((error) => warn(this.#settings, `cannot give messages back: ${error}`));
+  }
+
+  #setHadResult(hadResult: boolean): void {
+    this.#hadResult = hadResult;
+    this.#report(0);
+  }
+
+  #start(share: Job[]): Promise<void> {
+    const worker: Promise<void> = this.#workOn(share).then(() => {
+      this.#running.delete(worker);
+      this.#report(0);
+      this.wake();
+    });
+    this.#running.add(worker);
+    return worker;
+  }
+
+  /** Never rejects. */
+  async #workOn(share: Job[]): Promise<void> {
+    let end = performance.now() + SHARE_MS;
+    let left = share;
+    try {
+      while (left.length > 0 && !this.#stop.aborted) {
+        const before = left.length;
+        left = await this.#workOnNext(left);
+        // If a slow batch that has failed were given back, its bad message might never run by itself.
+        if (left.length === before) end = performance.now() + SHARE_MS;
+        else if (performance.now() > end || gate.isClosed()) break;
+      }
+    } catch (error) {
+      const [failed] = left;
+      if (failed && !this.#processor.isCancelled) {
+        this.#leases.afterError(failed, error);
+        left = left.filter((it) => runOf(it) !== runOf(failed));
+      }
+    }
+    await this.#leases.giveBack(left);
+  }
+
+  /** Returns the jobs that can still run. */
+  async #workOnNext(jobs: Job[]): Promise<Job[]> {
+    const outcomes = await this.#processor.processNext(jobs);
+    const [finished, left] = [jobs.slice(0, outcomes.length), jobs.slice(outcomes.length)];
+    for (const job of finished) this.#leases.afterOutcome(job);
+    this.#report(finished.length);
+    const blocked = new Set(finished.filter((_, index) => outcomes[index] !== "processed").map(runOf));
+    await this.#leases.giveBack(left.filter((it) => blocked.has(runOf(it))));
+    return left.filter((it) => !blocked.has(runOf(it)));
   }
 }

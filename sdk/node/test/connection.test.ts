@@ -109,3 +109,8 @@ test("a failure sends no second ROLLBACK on a connection that the next message h
   assert.deepEqual(await Promise.all(["fails", "next"].map((id) => consumer.process({ id }))), ["retry", "processed"]);
   assert.deepEqual(await ledger(), ["next"]);
 });
+
+test("a statement that was answered while the event loop was blocked has met its deadline", async () => {
+  const block = (): unknown => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_500);
+  assert.equal(await billing(async () => void setImmediate(block)).process({ id: "m" }), "processed");
+});

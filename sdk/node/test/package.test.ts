@@ -8,7 +8,7 @@ import { createRequire } from "node:module";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { Consumer, Permanent, type Handler, type Policy } from "sequential-inbox";
-import { book, connectionString, drain, ledger, pool, until } from "./support.js";
+import { book, column, connectionString, drain, ledger, pool, until } from "./support.js";
 
 function node(...args: string[]): ChildProcessWithoutNullStreams {
   return spawn(process.execPath, args, { env: { ...process.env, DATABASE_URL: connectionString }, timeout: 120_000, killSignal: "SIGKILL" });
@@ -69,6 +69,29 @@ test("Ctrl-C after SIGTERM ends the process", async () => {
   await once(child.stderr, "data");
   child.kill("SIGINT");
   assert.deepEqual(await once(child, "exit"), [null, "SIGINT"]);
+});
+
+test("many consumers share their listeners, and one signal stops all", async () => {
+  const child = node("-e", `
+    const { Consumer, stopOnSignal } = require("sequential-inbox");
+    const pool = new (require("pg").Pool)({ connectionString: process.env.DATABASE_URL, max: 2 });
+    const stops = [...Array(12).fill(undefined), ...Array(12).fill(stopOnSignal())];
+    Promise.all(stops.map((stop, n) => new Consumer(pool, "c" + n, async () => {}).work(1, stop))).then(() => pool.end());
+    console.log();`);
+  await once(child.stdout, "data");
+  child.kill("SIGTERM");
+  assert.deepEqual(await Promise.all([text(child.stderr), once(child, "exit")]), ["stopping\n", [0, null]]);
+});
+
+test("after the shutdown timeout, no timer or socket of ours keeps the process alive", async () => {
+  const child = node("-e", `
+    const pool = new (require("pg").Pool)({ connectionString: process.env.DATABASE_URL });
+    const stall = () => new Promise(() => process.kill(process.pid, "SIGTERM"));
+    const policy = { shutdownTimeoutMs: 0, timeoutMs: 3_600_000, leaseMs: 3_600_000, pollIntervalMs: 3_600_000 };
+    const consumer = new (require("sequential-inbox").Consumer)(pool, "billing", stall, policy);
+    consumer.put({ id: "m" }).then(() => consumer.work()).then(() => pool.end());`);
+  assert.deepEqual(await once(child, "exit"), [0, null]);
+  assert.deepEqual(await column("SELECT id, attempts, alone FROM inbox.inbox_poll('billing')"), ["m", 0, false]);
 });
 
 test("work gives the signals back when it fails", async () => {

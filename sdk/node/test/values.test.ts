@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import pg from "pg";
 import { Consumer, Permanent, Postpone } from "sequential-inbox";
-import { billing, book, column, drain, lastError, ledger } from "./support.js";
+import { billing, book, column, connectionString, drain, lastError, ledger } from "./support.js";
 
 test("a field of the wrong type is refused before any SQL", async () => {
   const unused = new pg.Pool();
@@ -22,14 +22,25 @@ test("a field of the wrong type is refused before any SQL", async () => {
   for (const [field, values] of Object.entries(wrong)) {
     for (const message of values.map((value) => ({ id: "m", [field]: value }))) {
       await assert.rejects(consumer.process(message), new RegExp(`Error: ${field} must be`));
+      await assert.rejects(consumer.processBatch([{ id: "valid" }, message]), new RegExp(`Error: ${field} must be`));
       await assert.rejects(consumer.put(message), new RegExp(`Error: ${field} must be`));
     }
   }
+  await assert.rejects(consumer.processBatch({ id: "m" } as never), /must be an array/);
   assert.equal(unused.totalCount, 0);
 });
 
 test("a wrong option is refused when it is given", async () => {
-  const wrong = { maxAttempts: [0, 1.5, "3"], backoffMs: [-1, NaN], leaseMs: [0, Infinity], timeoutMs: [0, 2 ** 31], schema: [""] };
+  const wrong = {
+    maxAttempts: [0, 1.5, "3"],
+    backoffMs: [-1, NaN],
+    leaseMs: [0, Infinity],
+    timeoutMs: [0, 2 ** 31],
+    batchSize: [0, 4.5, 10_001],
+    pollIntervalMs: [0, "1"],
+    shutdownTimeoutMs: [-1, NaN],
+    schema: [""],
+  };
   for (const [option, values] of Object.entries(wrong)) {
     for (const value of values) assert.throws(() => billing(book, { [option]: value }), new RegExp(`${option} must`));
   }
@@ -96,3 +107,21 @@ test("a handler that changes its message does not change what is stored", async 
   await consumer.process({ id: "m", payloadText: "{}" });
   assert.deepEqual((await consumer.poll(1)).map((it) => [it.id, it.payloadText]), [["m", "{}"]]);
 });
+
+for (const format of ["hex", "escape"]) {
+  test(`the pool's type parsers do not apply to the inbox's results, with bytes in the format ${format}`, async (t) => {
+    const types = { getTypeParser: () => (text: string) => text };
+    const raw = new pg.Pool({ connectionString, types, options: `-c bytea_output=${format}` });
+    t.after(() => raw.end());
+    const seen: unknown[] = [];
+    const consumer = new Consumer(raw, "billing", async (db) => seen.push((await db.query("SELECT true AS it")).rows[0].it), { batchSize: 4 });
+    assert.deepEqual([await consumer.process({ id: 1 }), await consumer.process({ id: 1 })], ["processed", "not_taken"]);
+    assert.deepEqual(await consumer.processBatch([1, 2, 2, 1].map((id) => ({ id }))), ["not_taken", "processed", "not_taken", "not_taken"]);
+    assert.deepEqual(seen, ["t", "t"]);
+
+    const stored = { payload: Buffer.from([0, 0xff, ...Buffer.from("\\101x")]), headers: { trace: "t" } };
+    await consumer.put({ id: 3, ...stored });
+    const [{ payload, headers, attempts, alone }] = await consumer.poll(1);
+    assert.deepEqual({ payload, headers, attempts, alone }, { ...stored, attempts: 0, alone: false });
+  });
+}

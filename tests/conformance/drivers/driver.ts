@@ -8,7 +8,16 @@ const HOUR_MS = 3_600_000;
 
 const pool = new pg.Pool();
 const schema = process.env.INBOX_SCHEMA;
-const timeoutMs = process.env.INBOX_TIMEOUT ? Number(process.env.INBOX_TIMEOUT) * 1000 : undefined;
+const setting = (name: string, unit: number): number | undefined => (process.env[name] ? Number(process.env[name]) * unit : undefined);
+const options = {
+  schema,
+  timeoutMs: setting("INBOX_TIMEOUT", 1000),
+  shutdownTimeoutMs: setting("INBOX_SHUTDOWN_TIMEOUT", 1000),
+  pollIntervalMs: setting("INBOX_POLL_INTERVAL", 1000),
+  batchSize: setting("INBOX_BATCH_SIZE", 1),
+};
+const queue: Message[] = [];
+let working = 0;
 const stalled: (() => void)[] = [];
 let kept: pg.PoolClient;
 
@@ -92,22 +101,26 @@ async function failBesideBranches(write: () => Promise<unknown>): Promise<never>
 const consumers = new Map<string, Consumer>();
 
 function replaceConsumer(name: string, policy: Partial<Policy> = {}): Consumer {
-  const created = new Consumer(pool, name, handle.bind(null, name), { schema, timeoutMs, ...policy });
+  const created = new Consumer(pool, name, handle.bind(null, name), { ...options, ...policy });
   consumers.set(name, created);
   return created;
 }
 
 const consumer = (name: string): Consumer => consumers.get(name) ?? replaceConsumer(name);
+const asText = (m: Message): Message => ({ ...m, payload: undefined, payloadText: String(m.payload) });
 const withSurrogates = (text?: string | null): string | null => text?.replaceAll("?", "\ud800") ?? null;
 
 /** Each resolves to the outcome, if it has one. */
 const commands: Record<string, (name: string, m: Message) => Promise<string | void>> = {
   deliver: (name, m) => consumer(name).process(m),
-  deliver_text: (name, m) => consumer(name).process({ ...m, payload: undefined, payloadText: String(m.payload) }),
+  deliver_text: (name, m) => consumer(name).process(asText(m)),
   deliver_surrogate: (name, m) => consumer(name).process({ ...m, id: withSurrogates(m.id), context: withSurrogates(m.context) }),
   deliver_number: (name, m) => consumer(name).process({ ...m, id: Number(m.id), context: m.context && BigInt(m.context) }),
   deliver_object: (name, m) => consumer(name).process({ ...m, payload: undefined, payloadText: { path: "C:\\new" } as never }),
   deliver_lazy: async (name, m) => new Consumer(pool, name, lazy as never, { schema }).process(m),
+  queue: async (_, m) => void queue.push(m),
+  queue_text: async (_, m) => void queue.push(asText(m)),
+  deliver_batch: async (name) => (await consumer(name).processBatch(queue.splice(0))).join(" "),
   put: (name, m) => consumer(name).put(m),
   async drain(name) {
     for (let due; (due = await consumer(name).poll(10)).length > 0; ) {
@@ -115,9 +128,13 @@ const commands: Record<string, (name: string, m: Message) => Promise<string | vo
     }
   },
   async work(name) {
+    working++;
     // Node logs an unhandled rejection, and exits with status 1.
-    void replaceConsumer(name, { maxAttempts: 5, backoffMs: HOUR_MS, leaseMs: 5000 }).work(3).then(() => process.exit());
+    void replaceConsumer(name, { maxAttempts: 5, backoffMs: HOUR_MS, leaseMs: 5000 }).work(3).then(() => {
+      if (--working === 0) process.exit();
+    });
   },
+  alive: async (name) => String(consumer(name).isAlive()),
   release: async () => stalled.splice(0).forEach((resolve) => resolve()),
   late: async (name, m) => void (await effect(kept, name, m)),
   autocommit: async (name, m) => void (await pool.query("SELECT inbox.inbox_take($1, $2, NULL, NULL)", [name, m.id])),

@@ -1,0 +1,40 @@
+import { Bell } from "./time.js";
+
+const CREDITS_PER_MESSAGE = 2;
+const WAIT_MS = 100;
+const MAX_WAIT_MS = 1000;
+
+/**
+ * Lets the broker's reader store messages more slowly than busy workers drain them (W31). A stored message costs several
+ * times as much as one that runs directly, so a reader at full speed would keep every context's line from closing.
+ */
+export class Backpressure {
+  readonly #isBusy: () => boolean;
+  readonly #maxCredits: number;
+  readonly #changed = new Bell();
+  #credits = 0;
+  #finishedAt = -Infinity;
+
+  constructor(isBusy: () => boolean, batchSize: number) {
+    this.#isBusy = isBusy;
+    this.#maxCredits = Math.max(100, CREDITS_PER_MESSAGE * batchSize);
+  }
+
+  /** The workers call it when they have finished messages, and with 0 when they may have become idle. */
+  report(finished: number): void {
+    this.#credits = Math.min(this.#credits + finished, this.#maxCredits);
+    if (finished > 0) this.#finishedAt = performance.now();
+    this.#changed.ring();
+  }
+
+  async yield(notTaken: number): Promise<void> {
+    if (performance.now() - this.#finishedAt > WAIT_MS) return; // waiting does not help slow handlers
+    const end = performance.now() + Math.min(notTaken * WAIT_MS, MAX_WAIT_MS);
+    for (let owed = notTaken * CREDITS_PER_MESSAGE; this.#isBusy(); await this.#changed.wait(end - performance.now())) {
+      const paid = Math.min(owed, this.#credits);
+      this.#credits -= paid;
+      owed -= paid;
+      if (owed === 0 || performance.now() >= end) return;
+    }
+  }
+}
