@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The package in sdk/node.
 #
-#     scripts/sdk/node.sh build             the package, its example and its conformance driver, into target/
+#     scripts/sdk/node.sh build             the package, its examples and its conformance driver, into target/
 #     scripts/sdk/node.sh lint              linter and type checker
 #     scripts/sdk/node.sh package FOLDER    the file for npm install
 #     scripts/sdk/node.sh test              installs it as docs/node.md says, and tests it in both editions
@@ -22,7 +22,7 @@ export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 
 # The compiler checks the types of all that it builds.
 build() (
-    local examples=(examples/typescript/{worker.ts,package.json,tsconfig.json} "$drivers/driver.ts") state
+    local examples=(examples/typescript/{worker.ts,kafka.ts,package.json,tsconfig.json} "$drivers/driver.ts") state
     mkdir -p "$work" "$programs"
     exec 9>"$work/lock"
     flock 9
