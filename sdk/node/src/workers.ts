@@ -6,7 +6,7 @@ import { Leases } from "./leases.js";
 import { warn } from "./log.js";
 import { jobOf, type Job } from "./message.js";
 import { MAX_MESSAGES, type Settings } from "./policy.js";
-import type { Processor } from "./processor.js";
+import type { Outcome, Processor } from "./processor.js";
 import { runOf, spread } from "./runs.js";
 import { onAbort } from "./signals.js";
 import { after, Bell, waitAtMost } from "./time.js";
@@ -190,8 +190,10 @@ export class Workers {
     const [finished, left] = [jobs.slice(0, outcomes.length), jobs.slice(outcomes.length)];
     for (const job of finished) this.#leases.afterOutcome(job);
     this.#report(finished.length);
-    const blocked = new Set(finished.filter((_, index) => outcomes[index] !== "processed").map(runOf));
-    await this.#leases.giveBack(left.filter((it) => blocked.has(runOf(it))));
-    return left.filter((it) => !blocked.has(runOf(it)));
+    const stops = new Map<unknown, Outcome | undefined>();
+    for (const [index, job] of finished.entries()) if (outcomes[index] !== "processed") stops.set(runOf(job), outcomes[index]);
+    // A recorded failure or postponement has ended the lease of its run, and another worker may have the rest by now.
+    await this.#leases.giveBack(left.filter((it) => stops.get(runOf(it)) === "not_taken"));
+    return left.filter((it) => !stops.has(runOf(it)));
   }
 }

@@ -89,9 +89,9 @@ test("work sees ten fast handlers, and then drains one context in batches", asyn
   assert.deepEqual(await ledger(), messages(1, 31).map((it) => String(it.id)));
 });
 
-test("work records the failure of a slow batch, and gives the rest of the run back", async () => {
-  const consumer = billing(faultAt(12, () => assert.fail(`at ${(now += 2000)}`)), { batchSize: 6, leaseMs: 3_600_000 });
-  for (const message of messages(1, 14, "hot")) await consumer.put(message);
+test("work runs the bad message of a slow batch by itself, instead of giving it back for another batch", async () => {
+  const consumer = billing(faultAt(20, () => assert.fail(`at ${(now += 2000)}`)), { batchSize: 6 });
+  for (const message of messages(1, 25, "hot")) await consumer.put(message); // 20 begins a batch of 6
   await workUntil(consumer, 1, "EXISTS (SELECT FROM inbox.inbox_messages WHERE attempts = 1)");
-  assert.deepEqual([now, await column("SELECT count(leased_until)::int FROM inbox.sequenced_message")], [4000, [0]]);
+  assert.equal(now, 4000, "its handler has run twice");
 });
