@@ -19,12 +19,15 @@ import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
 import java.util.HexFormat;
+import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
+import java.util.stream.Collectors;
 import javax.sql.DataSource;
 import org.hibernate.Session;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
@@ -62,11 +65,8 @@ import sequentialinbox.InboxAutoConfiguration;
  * JPA's if the environment variable JPA is set. ../suite/spring_transactions.rs has a command and faults of its own.
  */
 final class SpringDriver {
-    private static final Duration TIMEOUT =
-        Optional.ofNullable(System.getenv("INBOX_TIMEOUT")).map(it -> Duration.parse("PT" + it + "S")).orElse(null);
-    private static final Inbox.Policy USUAL = new Inbox.Policy(
-        Inbox.Policy.DEFAULT.maxAttempts(), Inbox.Policy.DEFAULT.backoff(), Inbox.Policy.DEFAULT.lease(), TIMEOUT);
-    private static final Inbox.Policy WORKER = new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5), TIMEOUT);
+    private static final Inbox.Policy USUAL = withOptions(Inbox.Policy.DEFAULT);
+    private static final Inbox.Policy WORKER = withOptions(new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5)));
 
     record BeforeCommit(Runnable work) {}
 
@@ -75,6 +75,7 @@ final class SpringDriver {
     static class Note {
         @Id
         String id;
+        boolean changed;
         @Transient
         Runnable whenFlushed;
 
@@ -95,7 +96,7 @@ final class SpringDriver {
                 "jdbc:postgresql://%s:%s/%s".formatted(env.get("PGHOST"), env.get("PGPORT"), env.get("PGDATABASE")));
             pool.setUsername(env.get("PGUSER"));
             pool.setMinimumIdle(0);
-            pool.setMaximumPoolSize(6);
+            pool.setMaximumPoolSize(10);
             return pool;
         }
 
@@ -132,8 +133,10 @@ final class SpringDriver {
     private final JdbcTemplate jdbc;
     private final AbstractPlatformTransactionManager manager;
     private final Map<String, Inbox.Consumer> consumers = new ConcurrentHashMap<>();
+    private final List<Inbox.Message> queue = new ArrayList<>();
     private volatile CountDownLatch release = new CountDownLatch(1);
     private volatile Connection kept;
+    private volatile Note lastNote;
 
     private SpringDriver(ApplicationContext beans) {
         this.beans = beans;
@@ -143,26 +146,48 @@ final class SpringDriver {
         manager = beans.getBean(AbstractPlatformTransactionManager.class);
     }
 
+    private static Inbox.Policy withOptions(Inbox.Policy base) {
+        return new Inbox.Policy(base.maxAttempts(), base.backoff(), base.lease(), seconds("INBOX_TIMEOUT").orElse(null))
+            .withShutdownTimeout(seconds("INBOX_SHUTDOWN_TIMEOUT").orElse(null))
+            .withPollInterval(seconds("INBOX_POLL_INTERVAL").orElse(base.pollInterval()))
+            .withBatchSize(Integer.parseInt(System.getenv().getOrDefault("INBOX_BATCH_SIZE", "1")));
+    }
+
+    private static Optional<Duration> seconds(String variable) {
+        return Optional.ofNullable(System.getenv(variable)).map(it -> Duration.parse("PT" + it + "S"));
+    }
+
     public static void main(String[] arguments) {
         var answers = System.out;
         System.setOut(System.err);
         LoggingSystem.get(SpringDriver.class.getClassLoader()).setLogLevel(null, LogLevel.INFO);
-        try (var beans = new AnnotationConfigApplicationContext(Beans.class)) {
-            beans.registerShutdownHook();
-            var driver = new SpringDriver(beans);
-            new BufferedReader(new InputStreamReader(System.in, UTF_8)).lines().forEach(line -> {
-                try {
-                    var outcome = driver.run(line.split(" ", -1));
-                    answers.println(outcome == null ? "ok" : "ok " + outcome.name().toLowerCase(Locale.ROOT));
-                } catch (RuntimeException | SQLException error) {
-                    if (line.startsWith("work ")) throw new IllegalStateException(error);
-                    answers.println("error " + error.toString().replace('\n', ' '));
-                }
-            });
-        }
+        var beans = new AnnotationConfigApplicationContext(Beans.class);
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+            beans.close();
+            Runtime.getRuntime().halt(0); // after SIGTERM, the status would be 143
+        }));
+        var driver = new SpringDriver(beans);
+        new BufferedReader(new InputStreamReader(System.in, UTF_8)).lines().forEach(line -> {
+            try {
+                var words = driver.run(line.split(" ", -1)).stream().map(it -> " " + it);
+                answers.println("ok" + words.collect(Collectors.joining()).toLowerCase(Locale.ROOT));
+            } catch (RuntimeException | SQLException error) {
+                if (line.startsWith("work ")) fail(error);
+                answers.println("error " + error.toString().replace('\n', ' '));
+            } catch (Error error) {
+                fail(error);
+            }
+        });
+        beans.close();
     }
 
-    private Inbox.Outcome run(String[] words) throws SQLException {
+    private static void fail(Throwable error) {
+        error.printStackTrace();
+        Runtime.getRuntime().halt(1);
+    }
+
+    /** Returns the words of the answer. */
+    private List<?> run(String[] words) throws SQLException {
         var name = text(words[1]);
         var mark = words[0].equals("deliver_surrogate") ? '\ud800' : '?';
         var position = words[6].equals("-") ? null : Long.valueOf(text(words[6]));
@@ -170,14 +195,23 @@ final class SpringDriver {
             position, bytes(words[8]), text(words[7]));
         switch (words[0]) {
             case "deliver", "deliver_text", "deliver_surrogate" -> {
-                return consumer(name).process(message);
+                return List.of(consumer(name).process(message));
+            }
+            case "deliver_batch" -> {
+                var messages = List.copyOf(queue);
+                queue.clear();
+                return consumer(name).processBatch(messages);
+            }
+            case "alive" -> {
+                return List.of(consumer(name).isAlive());
             }
             case "deliver_and_roll_back" -> {
                 return beans.getBean(Inbox.Transactions.class).run(() -> {
                     TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
-                    return consumer(name).process(message);
+                    return List.of(consumer(name).process(message));
                 });
             }
+            case "queue", "queue_text" -> queue.add(message);
             case "put" -> consumer(name).put(message);
             case "drain" -> consumer(name).drain();
             case "work" -> consumers.put(name, inbox.consumer(name, WORKER, it -> handle(name, it)).work(3));
@@ -191,7 +225,7 @@ final class SpringDriver {
             case "install" -> inbox.install();
             default -> throw new IllegalArgumentException(words[0]);
         }
-        return null;
+        return List.of();
     }
 
     private Inbox.Consumer consumer(String name) {
@@ -257,6 +291,13 @@ final class SpringDriver {
             case "execution_listener" -> beforeNextCommit(this::swallowSqlError);
             case "late_flush" -> beans.publishEvent(new BeforeCommit(() -> persist(m.id(), this::swallowSqlError)));
             case "late_write" -> beans.publishEvent(new BeforeCommit(() -> persist(m.id(), () -> {})));
+            case "late_change" -> {
+                var note = persist(m.id(), () -> {});
+                beans.publishEvent(new BeforeCommit(() -> note.changed = true));
+            }
+            case "needs_empty_session" -> {
+                if (jpa().contains(lastNote)) fail.run();
+            }
             case "hibernate_before" -> onHibernateCompletion(this::swallowSqlError, () -> {});
             case "hibernate_after" -> onHibernateCompletion(() -> {}, fail);
             default -> {}
@@ -338,11 +379,13 @@ final class SpringDriver {
         });
     }
 
-    private void persist(String id, Runnable whenFlushed) {
+    private Note persist(String id, Runnable whenFlushed) {
         var note = new Note();
         note.id = id;
         note.whenFlushed = whenFlushed;
         jpa().persist(note);
+        lastNote = note;
+        return note;
     }
 
     private void swallowSqlError() {

@@ -4,7 +4,7 @@ use throwaway_broker::kafka::{Boot, SMALL_JVM};
 
 use crate::{
     driver::{Driver, Example, service},
-    message::steps,
+    message::{Message, steps},
     rules,
     run::Run,
     server::{Edition, cluster},
@@ -27,6 +27,7 @@ const SWALLOWED: [&str; 5] = [
 fn with_the_jdbc_manager() {
     let run = &mut start(Boot::Four, Edition::Extension, &[]);
     no_failure_is_lost(run, FAULTS);
+    only_the_failed_message_of_a_batch_is_blamed(run, FAULTS);
     is_processed_in_spite_of(run, "after_commit");
 }
 
@@ -42,8 +43,12 @@ fn with_spring_boot_3() {
 
 fn with_jpa(boot: Boot, edition: Edition) -> Run {
     let mut run = start(boot, edition, &[("JPA", "on")]);
-    run.execute("CREATE TABLE note (id text PRIMARY KEY); GRANT INSERT ON note TO service");
-    no_failure_is_lost(&mut run, &format!("{FAULTS} {JPA_FAULTS}"));
+    run.execute(
+        "CREATE TABLE note (id text PRIMARY KEY, changed boolean); GRANT ALL ON note TO service",
+    );
+    let faults = format!("{FAULTS} {JPA_FAULTS}");
+    no_failure_is_lost(&mut run, &faults);
+    only_the_failed_message_of_a_batch_is_blamed(&mut run, &faults);
     for fault in ["after_commit", "hibernate_after", "late_write"] {
         is_processed_in_spite_of(&mut run, fault);
     }
@@ -51,6 +56,7 @@ fn with_jpa(boot: Boot, edition: Edition) -> Run {
         run.value::<Vec<String>>("SELECT array_agg(id) FROM note"),
         ["late_write/1"]
     );
+    each_handler_of_a_batch_has_its_own_entities(&mut run);
     run
 }
 
@@ -61,6 +67,7 @@ fn start(boot: Boot, edition: Edition, settings: &[(&str, &str)]) -> Run {
     command
         .args(["-cp", &boot.class_path().unwrap()])
         .arg("conformance.SpringDriver")
+        .env("INBOX_BATCH_SIZE", "50")
         .envs(settings.iter().copied());
     run.example = Example::Spring;
     run.driver = Driver::start(Example::Spring, command);
@@ -100,4 +107,46 @@ fn is_processed_in_spite_of(run: &mut Run, fault: &str) {
     assert_eq!(run.outcome("deliver", &message), "processed");
     run.expect("arrival", &[message]);
     assert_eq!(run.calls(), 1);
+}
+
+/// The first four messages of a new consumer share a transaction.
+fn first_batch(name: &str) -> Vec<Message> {
+    let consumer = format!("{name}-plain");
+    ["a", "b", "c", "d"]
+        .map(|it| steps(&consumer, it)[0].clone())
+        .into()
+}
+
+fn deliver_batch(run: &mut Run, messages: &[Message]) -> String {
+    messages.iter().for_each(|it| run.insist("queue", it));
+    run.outcome("deliver_batch", &messages[0])
+}
+
+fn only_the_failed_message_of_a_batch_is_blamed(run: &mut Run, faults: &str) {
+    for fault in faults.split(' ') {
+        println!("in a batch, {fault}");
+        let mut messages = first_batch(fault);
+        // It fails in the batch, and again by itself.
+        run.plan(&messages[1], fault, 2);
+        assert_eq!(
+            deliver_batch(run, &messages),
+            "processed retry processed processed"
+        );
+        let failed = messages.remove(1);
+        run.expect_effects(&messages);
+        assert!(run.holds("SELECT sum(attempts) = 1 FROM inbox.inbox_messages"));
+        run.expect(&messages[0].consumer, &[failed]);
+        assert_eq!((run.calls(), run.interruptions), (3, 0));
+    }
+}
+
+/// The first handler's `BEFORE_COMMIT` listener changes an entity, which the second handler must not find in its session.
+fn each_handler_of_a_batch_has_its_own_entities(run: &mut Run) {
+    let messages = first_batch("entities");
+    run.plan(&messages[0], "late_change", i32::MAX);
+    run.execute("INSERT INTO fault VALUES ('entities-plain', 'b/1', 'needs_empty_session', 100)");
+    assert_eq!(deliver_batch(run, &messages), ["processed"; 4].join(" "));
+    assert!(run.holds("SELECT count(DISTINCT xmin::text) = 1 FROM effect"));
+    assert!(run.holds("SELECT changed FROM note WHERE id = 'a/1'"));
+    run.expect_effects(&messages);
 }

@@ -1,9 +1,8 @@
 package sequentialinbox;
 
-import static java.util.concurrent.TimeUnit.MILLISECONDS;
-
 import java.time.Duration;
-import java.util.concurrent.CompletableFuture;
+import java.util.List;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeoutException;
@@ -12,26 +11,55 @@ import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.Assert;
 
-/** The transaction of one delivery: the take, the handler and the commit. */
+/** The transaction of one delivery or of a batch: the take, the handlers and the commit. */
 final class Attempt implements TransactionSynchronization {
-    /** The error is null if there was none. One that comes after the commit does not undo it. */
-    record Result(boolean isTaken, boolean isCommitted, Throwable error) {}
+    /**
+     * @param taken for each delivery, whether the take gave it out; empty if the take has failed
+     * @param error null if there was none. One that comes after the commit does not undo it
+     * @param culprit the index of the delivery whose handler has failed, or NOBODY
+     */
+    record Result(List<Boolean> taken, boolean isCommitted, Throwable error, int culprit) {
+        boolean hasFailed() {
+            return error != null && !isCommitted;
+        }
+    }
 
-    private static final Executor THREADS = daemonThreads();
+    /** A worker, which looks after the attempts that it runs. */
+    interface Owner {
+        void onStart(Attempt attempt);
+
+        /** Whether the deadline for shutdown has passed. */
+        boolean isCancelled();
+    }
+
+    /** A handler that runs, or the callbacks of a whole batch. */
+    private record Step(int index, long startedAt, LentConnection connection, RunningHandlers.Key key) {}
+
+    static final int NOBODY = -1;
+    static final Executor THREADS = daemonThreads();
 
     private final Processor processor;
-    private final Delivery delivery;
-    private final CompletableFuture<Thread> started = new CompletableFuture<>();
-    private boolean isTaken;
+    private final Calls calls;
+    private final TransactionRunner transactions;
+    private final List<Delivery> deliveries;
+    private volatile Calls.Taken taken = new Calls.Taken(List.of(), null);
     private Commit commit;
     private Throwable error;
-    /** Not null while the handler or its callbacks run. Guarded by this object, because a timeout reads it. */
-    private LentConnection connection;
+    private int culprit = NOBODY;
+    // These change only under this object's lock, because the watching thread acts on them.
+    private volatile Step step;
+    private volatile boolean isAbandoned;
+    private Session session;
+    private Thread thread;
+    private Result result;
 
-    Attempt(Processor processor, Delivery delivery) {
+    Attempt(Processor processor, List<Delivery> deliveries) {
         this.processor = processor;
-        this.delivery = delivery;
+        this.calls = processor.calls();
+        this.transactions = calls.database().transactions();
+        this.deliveries = List.copyOf(deliveries);
     }
 
     /** An abandoned handler must not keep the JVM alive. */
@@ -41,61 +69,93 @@ final class Attempt implements TransactionSynchronization {
         return Executors.newCachedThreadPool(threads);
     }
 
-    Result run() {
+    /** The owner is null outside of work. Throws CancellationException if it cancels the attempt. */
+    Result run(Owner owner) {
+        if (owner != null) owner.onStart(this);
+        var canBeCancelled = owner != null && calls.policy().shutdownTimeout() != null;
+        if (calls.policy().timeout() == null && !canBeCancelled) return transact();
+        THREADS.execute(() -> report(transact()));
+        return watch(calls.policy().timeout(), owner);
+    }
+
+    /** For how long the current handler has been running. It is 0 if there is none, or nobody waits for it any more. */
+    long handlerMillis() {
+        var current = step;
+        return current == null || isAbandoned ? 0 : Time.since(current.startedAt);
+    }
+
+    private Result transact() {
         try {
-            transactions().run(() -> {
-                isTaken = processor.calls().take(delivery);
-                if (isTaken) handle(TransactionAspectSupport.currentTransactionStatus());
+            calls.database().transaction(it -> {
+                begin(it);
+                taken = isBatch() ? calls.takeBatch(deliveries) : calls.take(it, deliveries.get(0));
+                if (taken.flags().contains(true)) handleAll(TransactionAspectSupport.currentTransactionStatus());
                 return null;
             });
         } catch (RuntimeException | Error later) {
             if (error == null) error = later; // a failed rollback must not hide its cause
         }
         var isCommitted = commit != null && commit.hasSucceeded();
-        if (isTaken && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
-        return new Result(isTaken, isCommitted, error);
+        if (commit != null && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
+        return new Result(taken.flags(), isCommitted, error, culprit);
     }
 
-    /** Runs it in another thread, which is abandoned at the timeout. The time counts from the handler's start. */
-    Result runWithin(Duration timeout) {
-        var result = CompletableFuture.supplyAsync(this::run, THREADS);
-        CompletableFuture.anyOf(started, result).join();
-        var inTime = result.copy().completeOnTimeout(null, timeout.toMillis(), MILLISECONDS).join();
-        if (inTime != null) return inTime;
-        var expiry = abandon(timeout);
-        return expiry == null ? result.join() : new Result(true, false, expiry);
+    private boolean isBatch() {
+        return deliveries.size() > 1;
     }
 
-    /** Returns the error to record, or null if the transaction has already begun to end. */
-    private synchronized Throwable abandon(Duration timeout) {
-        if (connection == null) return null;
-        var thread = started.join();
-        var expiry = new TimeoutException("the handler has exceeded its timeout of " + timeout.toMillis() + " ms");
-        expiry.setStackTrace(thread.getStackTrace());
-        connection.abort();
-        thread.interrupt();
-        return expiry;
+    private synchronized void begin(Session begun) {
+        if (isAbandoned) throw new CancellationException();
+        session = begun;
+        thread = Thread.currentThread();
     }
 
     /** Keeps the error. Spring would log a thrown one with its text, which can quote the payload. */
-    private void handle(TransactionStatus transaction) {
+    private void handleAll(TransactionStatus transaction) {
         try {
-            begin(transaction);
-            processor.handler().handle(delivery.message());
-            if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
-            transaction.flush();
+            session.limit(null);
+            commit = Commit.register(
+                transactions.manager(), transaction, session, () -> calls.done(session, deliveries.get(0)));
+            TransactionSynchronizationManager.registerSynchronization(this);
+            for (int i = 0; i < deliveries.size(); i++) {
+                culprit = i;
+                if (taken.flags().get(i)) handle(i, transaction);
+            }
+            culprit = NOBODY;
+            if (isBatch()) enter(NOBODY);
         } catch (Throwable thrown) {
             error = thrown;
             transaction.setRollbackOnly();
         }
     }
 
-    private synchronized void begin(TransactionStatus transaction) {
-        commit = Commit.register(transactions().manager(), transaction, processor.calls()::done);
-        processor.running().add(processor.calls(), delivery.message());
-        TransactionSynchronizationManager.registerSynchronization(this);
-        connection = LentConnection.lend(transactions().dataSource());
-        started.complete(Thread.currentThread());
+    /** A single message's step lasts until the commit. In a batch, the next handler must find it completed (W34). */
+    private void handle(int index, TransactionStatus transaction) throws Exception {
+        enter(index);
+        processor.handler().handle(deliveries.get(index).message());
+        if (isBatch() && !transaction.isRollbackOnly()) EventListeners.runBeforeCommit();
+        if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
+        transaction.flush();
+        if (!isBatch()) return;
+        leave();
+        // After a ROLLBACK, the next handlers would write in a transaction that has no commit guard.
+        Assert.state(session.isInTransaction(), "the handler has swallowed an SQL error, or ended its transaction");
+        TransactionManagers.clearEntities(transactions.manager());
+    }
+
+    private synchronized void enter(int index) {
+        if (isAbandoned) throw new CancellationException();
+        var key = index == NOBODY ? null : processor.running().add(taken.place(), calls, deliveries.get(index).message());
+        step = new Step(index, Time.now(), LentConnection.lend(transactions.dataSource()), key);
+    }
+
+    private void leave() {
+        if (step.key != null) processor.running().remove(step.key);
+        // This waits for a statement that another thread has started, so a timeout must still be able to cancel it.
+        step.connection.revoke();
+        synchronized (this) {
+            step = null;
+        }
     }
 
     /**
@@ -104,15 +164,49 @@ final class Attempt implements TransactionSynchronization {
      */
     @Override
     public void beforeCompletion() {
-        processor.running().remove(processor.calls(), delivery.message());
-        // This waits for a statement that another thread has started, so a timeout must still be able to cancel it.
-        if (connection != null) connection.revoke();
-        synchronized (this) {
-            connection = null;
+        if (step != null) leave();
+    }
+
+    private synchronized void report(Result last) {
+        result = last;
+        notifyAll();
+    }
+
+    /** Waits for the other thread, and abandons it at a handler's timeout (W22) or at the shutdown's (W32). */
+    private synchronized Result watch(Duration timeout, Owner owner) {
+        var isInterrupted = false;
+        try {
+            while (result == null) {
+                var left = timeout == null ? Long.MAX_VALUE : timeout.toMillis() - handlerMillis();
+                if (step != null && left <= 0) return timeOut(timeout);
+                if (owner != null && owner.isCancelled()) {
+                    abandon();
+                    throw new CancellationException();
+                }
+                try {
+                    wait(Math.max(1, Math.min(left, 100)));
+                } catch (InterruptedException interrupted) {
+                    isInterrupted = true;
+                }
+            }
+            return result;
+        } finally {
+            if (isInterrupted) Thread.currentThread().interrupt();
         }
     }
 
-    private TransactionRunner transactions() {
-        return processor.calls().database().transactions();
+    private Result timeOut(Duration timeout) {
+        var expiry = new TimeoutException("the handler has exceeded its timeout of " + timeout.toMillis() + " ms");
+        expiry.setStackTrace(thread.getStackTrace());
+        abandon();
+        return new Result(taken.flags(), false, expiry, step.index);
+    }
+
+    private void abandon() {
+        isAbandoned = true;
+        if (step != null) step.connection.refuseCalls();
+        if (session == null) return;
+        session.abort();
+        thread.interrupt();
     }
 }

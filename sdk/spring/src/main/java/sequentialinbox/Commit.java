@@ -34,20 +34,24 @@ final class Commit implements TransactionSynchronization {
 
     private final AbstractPlatformTransactionManager manager;
     private final TransactionStatus transaction;
+    private final Session session;
     private final Runnable done;
     private HibernateCommit hibernate;
     private boolean isDone;
     private boolean isCommitted;
 
-    private Commit(AbstractPlatformTransactionManager manager, TransactionStatus transaction, Runnable done) {
+    private Commit(
+            AbstractPlatformTransactionManager manager, TransactionStatus transaction, Session session, Runnable done) {
         this.manager = manager;
         this.transaction = transaction;
+        this.session = session;
         this.done = done;
     }
 
     /** Call it before the handler runs. */
-    static Commit register(AbstractPlatformTransactionManager manager, TransactionStatus transaction, Runnable done) {
-        var commit = new Commit(manager, transaction, done);
+    static Commit register(
+            AbstractPlatformTransactionManager manager, TransactionStatus transaction, Session session, Runnable done) {
+        var commit = new Commit(manager, transaction, session, done);
         TransactionSynchronizationManager.registerSynchronization(commit);
         if (HAS_HIBERNATE) commit.hibernate = HibernateCommit.register(manager, commit);
         return commit;
@@ -70,6 +74,7 @@ final class Commit implements TransactionSynchronization {
     }
 
     private void afterAllCallbacks() {
+        session.limit(null); // the last flush has the handler's statements
         if (hibernate != null) {
             hibernate.observe();
         } else {

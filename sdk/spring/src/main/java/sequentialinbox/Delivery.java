@@ -16,4 +16,8 @@ record Delivery(Message message, boolean isPolled, boolean isAlone) {
             m.position(), m.key(), headers);
         return new Delivery(stored, false, false);
     }
+
+    boolean isInContextOf(Delivery other) {
+        return message.context() != null && message.context().equals(other.message.context());
+    }
 }

@@ -2,6 +2,7 @@ package sequentialinbox;
 
 import java.io.PrintWriter;
 import java.io.StringWriter;
+import java.net.SocketTimeoutException;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
@@ -9,6 +10,8 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.stream.Collectors;
+import org.springframework.jdbc.CannotGetJdbcConnectionException;
+import org.springframework.transaction.CannotCreateTransactionException;
 
 /** Reads an error together with its causes, because ORMs and proxies wrap errors. */
 final class Errors {
@@ -42,6 +45,25 @@ final class Errors {
 
     static boolean hasSqlstate(Throwable error, String... sqlstates) {
         return sqlstate(error).filter(Set.of(sqlstates)::contains).isPresent();
+    }
+
+    /** Whether the driver has given up waiting for an answer. */
+    static boolean isSilence(Throwable error) {
+        return chain(error).stream().anyMatch(it -> it instanceof SQLException sql && "08006".equals(sql.getSQLState())
+            && sql.getCause() instanceof SocketTimeoutException);
+    }
+
+    /** Whether a connection that the pool has handed out is dead or silent, or leads to a demoted primary. */
+    static boolean isBadConnection(Throwable error) {
+        return !isUnreachable(error) && sqlstate(error).filter(it -> it.matches("08...|57P..|25006|25P03")).isPresent();
+    }
+
+    static boolean isOutage(Throwable error) {
+        return isUnreachable(error) || isBadConnection(error);
+    }
+
+    private static boolean isUnreachable(Throwable error) {
+        return error instanceof CannotCreateTransactionException || error instanceof CannotGetJdbcConnectionException;
     }
 
     /** For the log. It leaves out the error's text, because that can quote the payload. */

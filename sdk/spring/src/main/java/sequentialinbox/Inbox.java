@@ -1,6 +1,8 @@
 package sequentialinbox;
 
 import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
 import java.util.Objects;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
@@ -88,15 +90,23 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
     }
 
     /**
-     * How failures are retried.
+     * How a consumer works, and how its failures are retried.
      *
      * @param maxAttempts after so many failures, a message becomes a dead letter
      * @param backoff the time until the first retry, which doubles with each failure
      * @param lease how long a polled message waits after a crash
      * @param timeout after this time, a handler is interrupted and counts as failed; null means never. With a timeout,
      *     the handler runs in a thread of its own.
+     * @param shutdownTimeout this long after the application begins to stop, the workers' handlers are interrupted, and
+     *     their messages are given back without using an attempt; null, the default, means never
+     * @param pollInterval the longest wait between the polls of idle workers, by default a second. A longer one lets a
+     *     serverless database sleep.
+     * @param batchSize how many messages may share a transaction, by default 1. More are faster, but a message's failure
+     *     then repeats the handlers before it.
      */
-    public record Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
+    public record Policy(
+            int maxAttempts, Duration backoff, Duration lease, Duration timeout, Duration shutdownTimeout,
+            Duration pollInterval, int batchSize) {
         public static final Policy DEFAULT = new Policy(10, Duration.ofSeconds(10), Duration.ofSeconds(30));
 
         public Policy {
@@ -105,10 +115,31 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
             Assert.isTrue(isDelay(lease), "the lease must be between 0 and 1,000 years");
             Assert.isTrue(timeout == null || (isDelay(timeout) && !timeout.isZero()),
                 "the timeout must be more than 0, and at most 1,000 years");
+            Assert.isTrue(shutdownTimeout == null || isDelay(shutdownTimeout),
+                "the shutdownTimeout must be between 0 and 1,000 years");
+            Assert.isTrue(isDelay(pollInterval) && !pollInterval.isZero(),
+                "the pollInterval must be more than 0, and at most 1,000 years");
+            Assert.isTrue(batchSize >= 1 && batchSize <= Calls.MAX_MESSAGES, "the batchSize must be between 1 and 10,000");
+        }
+
+        public Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
+            this(maxAttempts, backoff, lease, timeout, null, Duration.ofSeconds(1), 1);
         }
 
         public Policy(int maxAttempts, Duration backoff, Duration lease) {
             this(maxAttempts, backoff, lease, null);
+        }
+
+        public Policy withShutdownTimeout(Duration shutdownTimeout) {
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize);
+        }
+
+        public Policy withPollInterval(Duration pollInterval) {
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize);
+        }
+
+        public Policy withBatchSize(int batchSize) {
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize);
         }
 
         private static boolean isDelay(Duration time) {
@@ -133,7 +164,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
     public static class Postpone extends RuntimeException {
         final Duration delay;
 
-        /** A negative delay is 0, and the longest is 1,000 years. */
+        /** The message waits for at least 100 ms, and at most 1,000 years. */
         public Postpone(Duration delay) {
             this.delay = delay.isNegative() ? Duration.ZERO : delay.compareTo(MAX_DELAY) > 0 ? MAX_DELAY : delay;
         }
@@ -187,15 +218,37 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
     /** A handler with its name and policy. All methods are thread-safe. */
     public final class Consumer {
         private final Processor processor;
+        private final Batches batches;
 
         private Consumer(Processor processor) {
             this.processor = processor;
+            batches = new Batches(processor, BatchSize.forBroker(processor.calls().policy()), null);
         }
 
         /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
         public Outcome process(Message message) {
             var delivery = Delivery.of(message);
-            return listeners.withoutSkipping(delivery, () -> processor.process(delivery));
+            var outcome = listeners.withoutSkipping(delivery, () -> processor.process(delivery, null));
+            tellWorkers(List.of(outcome));
+            return outcome;
+        }
+
+        /**
+         * Returns what {@link #process} would return for each message in turn, but lets up to the policy's batchSize of
+         * them share a transaction. Acknowledge all if this returns. If it throws, repeat all.
+         */
+        public List<Outcome> processBatch(List<Message> messages) {
+            var deliveries = messages.stream().map(Delivery::of).toList();
+            if (deliveries.isEmpty()) return List.of();
+            var outcomes = listeners.withoutSkipping(deliveries.get(0), () -> batches.processAll(deliveries));
+            tellWorkers(outcomes);
+            return outcomes;
+        }
+
+        private void tellWorkers(List<Outcome> outcomes) {
+            if (outcomes.stream().allMatch(Outcome.PROCESSED::equals)) return;
+            var notTaken = Collections.frequency(outcomes, Outcome.NOT_TAKEN);
+            workers.named(processor.calls().consumer()).forEach(it -> it.onUnprocessed(notTaken));
         }
 
         /** Stores the message for {@link #work}. Acknowledge it if this returns. */
@@ -205,7 +258,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
                 processor.put(delivery);
                 return null;
             });
-            workers.wake(processor.calls().consumer());
+            workers.named(processor.calls().consumer()).forEach(Worker::wake);
         }
 
         /**
@@ -216,6 +269,14 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
             Assert.isTrue(concurrency >= 1, "the concurrency must be at least 1");
             workers.add(processor, concurrency);
             return this;
+        }
+
+        /**
+         * For a liveness probe: whether {@link #work} runs, and not all of its threads are held by handlers that have
+         * outlived their leases. It stays true while the database is down, because a restart would not help.
+         */
+        public boolean isAlive() {
+            return workers.isAlive(processor);
         }
 
         /** Processes stored messages in this thread until none is due, for example in a test. */
@@ -239,18 +300,32 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
     /** Waits for the running handlers. */
     @Override
     public void stop() {
-        listeners.setStopping(true);
-        workers.stop();
-        running.stopWatching();
+        beginStop();
+        finishStop();
     }
 
-    /** Spring calls this one, and waits at most for spring.lifecycle.timeout-per-shutdown-phase. */
+    /**
+     * Spring calls this one. It waits for the callback only for spring.lifecycle.timeout-per-shutdown-phase, and then
+     * closes the pool. A longer shutdownTimeout could no longer give messages back, so this method waits for it.
+     */
     @Override
     public void stop(Runnable whenStopped) {
+        beginStop();
+        workers.join(Worker::hasDeadline);
         new Thread(() -> {
-            stop();
+            finishStop();
             whenStopped.run();
         }, "inbox-stop").start();
+    }
+
+    private void beginStop() {
+        listeners.setStopping(true);
+        workers.stop();
+    }
+
+    private void finishStop() {
+        workers.join(worker -> true);
+        running.stopWatching();
     }
 
     @Override

@@ -2,12 +2,10 @@ package sequentialinbox;
 
 import java.util.HashMap;
 import java.util.List;
-import java.util.Map;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Value;
@@ -20,16 +18,16 @@ import org.springframework.context.annotation.Lazy;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.core.ConsumerFactory;
 import org.springframework.kafka.core.DefaultKafkaConsumerFactory;
+import org.springframework.kafka.listener.BatchInterceptor;
+import org.springframework.kafka.listener.CompositeBatchInterceptor;
 import org.springframework.kafka.listener.CompositeRecordInterceptor;
 import org.springframework.kafka.listener.ContainerProperties.AckMode;
-import org.springframework.kafka.listener.DefaultErrorHandler;
 import org.springframework.kafka.listener.RecordInterceptor;
 import org.springframework.util.Assert;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
-import org.springframework.util.backoff.FixedBackOff;
 
-/** Creates the container factory inboxListeners, if the application has Spring Kafka. */
+/** Creates the container factories inboxListeners and inboxBatchListeners, if the application has Spring Kafka. */
 @AutoConfiguration(afterName = {
     InboxKafkaAutoConfiguration.BOOT_3 + "KafkaAutoConfiguration",
     InboxKafkaAutoConfiguration.BOOT_4 + "KafkaAutoConfiguration"})
@@ -38,8 +36,6 @@ import org.springframework.util.backoff.FixedBackOff;
 public class InboxKafkaAutoConfiguration {
     static final String BOOT_3 = "org.springframework.boot.autoconfigure.kafka.";
     static final String BOOT_4 = "org.springframework.boot.kafka.autoconfigure.";
-
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
 
     InboxKafkaAutoConfiguration(@Value("${inbox.id-header:id}") String idHeader) {
         Assert.hasLength(idHeader, "inbox.id-header must not be empty");
@@ -53,13 +49,34 @@ public class InboxKafkaAutoConfiguration {
     ConcurrentKafkaListenerContainerFactory<Object, Object> inboxListeners(
             ConsumerFactory<?, ?> defaults, ObjectProvider<RecordInterceptor<Object, Object>> interceptors,
             BeanFactory beans) {
-        var factory = new ConcurrentKafkaListenerContainerFactory<Object, Object>();
-        factory.setConsumerFactory(consumers(defaults));
-        applyListenerProperties(factory, beans);
-        factory.setCommonErrorHandler(repeatForever());
+        var factory = factory(defaults, beans);
         var theirs = interceptors.getIfUnique();
         factory.setRecordInterceptor(
             theirs == null ? new MarkAsRepeated() : new CompositeRecordInterceptor<>(new MarkAsRepeated(), theirs));
+        return factory;
+    }
+
+    /** The same for a listener that gets all records of a poll. */
+    @Bean
+    @ConditionalOnMissingBean(name = "inboxBatchListeners")
+    @ConditionalOnSingleCandidate(ConsumerFactory.class)
+    ConcurrentKafkaListenerContainerFactory<Object, Object> inboxBatchListeners(
+            ConsumerFactory<?, ?> defaults, ObjectProvider<BatchInterceptor<Object, Object>> interceptors,
+            BeanFactory beans) {
+        var factory = factory(defaults, beans);
+        factory.setBatchListener(true);
+        var theirs = interceptors.getIfUnique();
+        factory.setBatchInterceptor(
+            theirs == null ? new MarkAsRepeated() : new CompositeBatchInterceptor<>(new MarkAsRepeated(), theirs));
+        return factory;
+    }
+
+    private static ConcurrentKafkaListenerContainerFactory<Object, Object> factory(
+            ConsumerFactory<?, ?> defaults, BeanFactory beans) {
+        var factory = new ConcurrentKafkaListenerContainerFactory<Object, Object>();
+        factory.setConsumerFactory(consumers(defaults));
+        applyListenerProperties(factory, beans);
+        factory.setCommonErrorHandler(new RepeatForever());
         factory.getContainerProperties().setAckMode(AckMode.BATCH);
         // After the rollback of a Kafka transaction, Spring skips a record after ten tries, whatever the error handler.
         factory.getContainerProperties().setKafkaAwareTransactionManager(null);
@@ -90,16 +107,9 @@ public class InboxKafkaAutoConfiguration {
         }
     }
 
-    private static DefaultErrorHandler repeatForever() {
-        var handler = new DefaultErrorHandler(new FixedBackOff(1000, FixedBackOff.UNLIMITED_ATTEMPTS));
-        handler.setClassifications(Map.of(), true);
-        handler.setRetryListeners((record, error, attempt) -> log.warn("{}-{}@{} will be repeated after attempt {}: {}",
-            record.topic(), record.partition(), record.offset(), attempt, Errors.describe(error)));
-        return handler;
-    }
-
     /** Tells {@link KafkaListeners} that an exception is safe in this container's threads. */
-    private static final class MarkAsRepeated implements RecordInterceptor<Object, Object> {
+    private static final class MarkAsRepeated
+            implements RecordInterceptor<Object, Object>, BatchInterceptor<Object, Object> {
         @Override
         public void setupThreadState(Consumer<?, ?> consumer) {
             KafkaListeners.setRepeated(true);
@@ -109,6 +119,12 @@ public class InboxKafkaAutoConfiguration {
         public ConsumerRecord<Object, Object> intercept(
                 ConsumerRecord<Object, Object> record, Consumer<Object, Object> consumer) {
             return record;
+        }
+
+        @Override
+        public ConsumerRecords<Object, Object> intercept(
+                ConsumerRecords<Object, Object> records, Consumer<Object, Object> consumer) {
+            return records;
         }
 
         @Override

@@ -7,7 +7,7 @@ import org.springframework.kafka.support.KafkaUtils;
 import org.springframework.util.ClassUtils;
 
 /**
- * Protects a Kafka listener whose factory is not inboxListeners. Spring's default error handler skips a record after ten
+ * Protects a Kafka listener whose factory is not one of ours. Spring's default error handler skips a record after ten
  * exceptions, so such a listener never gets one from the inbox: the call waits until the database is back.
  */
 final class KafkaListeners {
@@ -15,7 +15,7 @@ final class KafkaListeners {
     @SuppressWarnings("serial")
     static final class Stop extends Error {
         Stop(String reason, Throwable cause) {
-            super(reason + ": give the listener containerFactory = \"inboxListeners\"", cause);
+            super(reason + ": give the listener containerFactory = \"inboxListeners\" or \"inboxBatchListeners\"", cause);
         }
     }
 

@@ -9,11 +9,8 @@ import java.sql.Statement;
 import java.util.concurrent.locks.ReadWriteLock;
 import java.util.concurrent.locks.ReentrantReadWriteLock;
 import javax.sql.DataSource;
-import org.postgresql.PGConnection;
-import org.slf4j.LoggerFactory;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.util.Assert;
 
 /**
  * The connection that a handler gets from JdbcTemplate and DataSourceUtils, until it is revoked. A thread that outlives
@@ -22,7 +19,6 @@ import org.springframework.util.Assert;
 final class LentConnection {
     private final DataSource dataSource;
     private final ConnectionHolder owner;
-    private final Connection real;
     private final Connection lent;
     /** Each call holds the read lock. */
     private final ReadWriteLock calls = new ReentrantReadWriteLock();
@@ -31,14 +27,12 @@ final class LentConnection {
     private LentConnection(DataSource dataSource, ConnectionHolder owner) {
         this.dataSource = dataSource;
         this.owner = owner;
-        real = owner.getConnection();
-        lent = (Connection) proxy(Connection.class, real);
+        lent = (Connection) proxy(Connection.class, owner.getConnection());
     }
 
-    /** Takes the place of the current transaction's connection. */
+    /** Takes the place of the current transaction's connection, which its {@link Session} has got before. */
     static LentConnection lend(DataSource dataSource) {
         var owner = (ConnectionHolder) TransactionSynchronizationManager.getResource(dataSource);
-        Assert.state(owner != null, "the transaction manager does not share its connection with JdbcTemplate");
         var connection = new LentConnection(dataSource, owner);
         connection.bind(connection.new Holder());
         return connection;
@@ -46,7 +40,7 @@ final class LentConnection {
 
     /** Refuses new calls, waits for the running ones, and gives the transaction its own connection back. */
     void revoke() {
-        isRevoked = true;
+        refuseCalls();
         calls.writeLock().lock();
         try {
             bind(owner);
@@ -55,19 +49,8 @@ final class LentConnection {
         }
     }
 
-    /** Ends the transaction from another thread. The server notices a closed socket only between statements. */
-    void abort() {
+    void refuseCalls() {
         isRevoked = true;
-        try {
-            try {
-                real.unwrap(PGConnection.class).cancelQuery();
-            } finally {
-                real.abort(Runnable::run);
-            }
-        } catch (SQLException closed) {
-            LoggerFactory.getLogger(Inbox.class).debug("cannot cancel a handler's statement", closed);
-        }
-        Pools.replace(dataSource, real);
     }
 
     private void bind(ConnectionHolder holder) {

@@ -1,38 +1,94 @@
 package sequentialinbox;
 
 import java.time.Duration;
+import java.util.List;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import sequentialinbox.Inbox.Outcome;
 
 /** Makes sure that each delivery ends up processed or stored. It throws if the inbox could not be told. */
-record Processor(Calls calls, Inbox.Handler handler, RunningHandlers running) {
+final class Processor {
     private static final Logger log = LoggerFactory.getLogger(Inbox.class);
+    /** A delay of 0 gives a message back. It would keep its place at the front, and starve the others (W9). */
+    private static final Duration SHORTEST_DELAY = Duration.ofMillis(100);
+    private static final int PUT_REPEATS = 20;
+    private static final long PUT_MILLIS = 30_000;
 
-    Outcome process(Delivery delivery) {
-        var attempt = new Attempt(this, delivery);
-        var timeout = calls.policy().timeout();
-        var result = timeout == null ? attempt.run() : attempt.runWithin(timeout);
-        if (result.error() == null) return result.isTaken() ? Outcome.PROCESSED : Outcome.NOT_TAKEN;
-        if (result.isCommitted()) {
-            log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
-                calls.consumer(), delivery.message().id(), Errors.describe(result.error()));
-            return Outcome.PROCESSED;
-        }
-        calls.database().leaveReadOnlyServer(result.error());
-        if (Errors.decision(result.error()).orElse(null) instanceof Inbox.Postpone request) {
-            return postpone(delivery, request.delay);
-        }
-        return fail(delivery, result.error(), result.isTaken());
+    private final Calls calls;
+    private final Inbox.Handler handler;
+    private final RunningHandlers running;
+    private volatile long shortDelaysEndAt = Long.MIN_VALUE;
+
+    Processor(Calls calls, Inbox.Handler handler, RunningHandlers running) {
+        this.calls = calls;
+        this.handler = handler;
+        this.running = running;
     }
 
+    Calls calls() {
+        return calls;
+    }
+
+    Inbox.Handler handler() {
+        return handler;
+    }
+
+    RunningHandlers running() {
+        return running;
+    }
+
+    /** When all messages are due whose postponement was lengthened. */
+    long shortDelaysEndAt() {
+        return shortDelaysEndAt;
+    }
+
+    /** The owner is null outside of work. */
+    Outcome process(Delivery delivery, Attempt.Owner owner) {
+        var couldWait = calls.database().wasSilentLately();
+        var result = attempt(List.of(delivery), owner);
+        // The take may have been waiting for another handler, which it now can: see Calls.allowWaiting.
+        if (!couldWait && result.taken().isEmpty() && Errors.isSilence(result.error())) {
+            result = attempt(List.of(delivery), owner);
+        }
+        var isTaken = result.taken().contains(true);
+        if (!result.hasFailed()) return isTaken ? Outcome.PROCESSED : Outcome.NOT_TAKEN;
+        if (!(Errors.decision(result.error()).orElse(null) instanceof Inbox.Postpone request)) {
+            return fail(delivery, result.error(), isTaken);
+        }
+        if (request.delay.compareTo(SHORTEST_DELAY) >= 0) return postpone(delivery, request.delay);
+        var outcome = postpone(delivery, SHORTEST_DELAY);
+        shortDelaysEndAt = Time.now() + SHORTEST_DELAY.toMillis() + 1;
+        return outcome;
+    }
+
+    /** Runs the deliveries in one transaction, and records nothing. */
+    Attempt.Result attempt(List<Delivery> deliveries, Attempt.Owner owner) {
+        var result = new Attempt(this, deliveries).run(owner);
+        if (result.hasFailed()) {
+            calls.database().leaveReadOnlyServer(result.error());
+        } else if (result.error() != null) {
+            log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
+                calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
+        }
+        return result;
+    }
+
+    /** A put is idempotent, so it is repeated if the pool has handed out a bad connection (W29). */
     void put(Delivery delivery) {
-        try {
-            calls.put(delivery);
-        } catch (RuntimeException error) {
-            var isInvalid = Errors.sqlstate(error).filter(it -> it.startsWith("22") || it.equals("42704")).isPresent();
-            if (!isInvalid) throw error;
-            fail(delivery, error, true);
+        var startedAt = Time.now();
+        for (int repeats = 0; ; repeats++) {
+            try {
+                calls.put(delivery);
+                return;
+            } catch (RuntimeException error) {
+                if (Errors.sqlstate(error).filter(it -> it.startsWith("22") || it.equals("42704")).isPresent()) {
+                    fail(delivery, error, true); // the message is invalid
+                    return;
+                }
+                if (!Errors.isBadConnection(error) || repeats == PUT_REPEATS || Time.since(startedAt) > PUT_MILLIS) {
+                    throw error;
+                }
+            }
         }
     }
 

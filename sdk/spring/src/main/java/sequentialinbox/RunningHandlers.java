@@ -20,19 +20,15 @@ final class RunningHandlers {
     private static final Logger log = LoggerFactory.getLogger(Inbox.class);
 
     /** In a sequence with declared types, two messages can have the same id. */
-    private record Key(String consumer, String type, String id) {
-        Key(Calls calls, Message message) {
-            this(calls.consumer(), message.type(), message.id());
-        }
-    }
+    record Key(String place, String consumer, String type, String id) {}
 
-    private record Run(Thread thread, long startNanos, Duration lease, boolean isReported) {
+    private record Run(Thread thread, long startedAt, Duration lease, boolean isReported) {
         boolean isOverdue() {
-            return Duration.ofNanos(System.nanoTime() - startNanos).compareTo(lease) > 0;
+            return Time.since(startedAt) > lease.toMillis();
         }
 
         Run reported() {
-            return new Run(thread, startNanos, lease, true);
+            return new Run(thread, startedAt, lease, true);
         }
     }
 
@@ -40,18 +36,18 @@ final class RunningHandlers {
     private ScheduledExecutorService watch;
 
     /** Throws if the message is still running. */
-    void add(Calls calls, Message message) {
-        var run = new Run(Thread.currentThread(), System.nanoTime(), calls.policy().lease(), false);
-        var earlier = runs.putIfAbsent(new Key(calls, message), run);
-        if (earlier == null) return;
+    Key add(String place, Calls calls, Message message) {
+        var key = new Key(place, calls.consumer(), message.type(), message.id());
+        var earlier = runs.putIfAbsent(key, new Run(Thread.currentThread(), Time.now(), calls.policy().lease(), false));
+        if (earlier == null) return key;
         var error = new IllegalStateException(
             "the handler of an earlier attempt is still running in the thread " + earlier.thread.getName());
         error.setStackTrace(earlier.thread.getStackTrace());
         throw error;
     }
 
-    void remove(Calls calls, Message message) {
-        runs.remove(new Key(calls, message));
+    void remove(Key key) {
+        runs.remove(key);
     }
 
     synchronized void startWatching() {

@@ -10,9 +10,12 @@ import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
+import org.springframework.transaction.support.ResourceTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
 import org.springframework.util.ClassUtils;
 
@@ -21,6 +24,10 @@ import org.springframework.util.ClassUtils;
  * if Spring Boot creates that one first, it creates none for the database.
  */
 final class TransactionManagers {
+    private static final ClassLoader LOADER = TransactionManagers.class.getClassLoader();
+    private static final boolean HAS_JPA = ClassUtils.isPresent("jakarta.persistence.EntityManagerFactory", LOADER)
+        && ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", LOADER);
+
     private TransactionManagers() {}
 
     static AbstractPlatformTransactionManager find(DataSource dataSource, ListableBeanFactory beans) {
@@ -41,6 +48,13 @@ final class TransactionManagers {
         return dataSource instanceof TransactionAwareDataSourceProxy proxy ? proxy.getTargetDataSource() : dataSource;
     }
 
+    /** Empties the persistence context of the manager's current transaction, if it has one. */
+    static void clearEntities(PlatformTransactionManager manager) {
+        if (HAS_JPA && manager instanceof ResourceTransactionManager owner) {
+            Jpa.clear(TransactionSynchronizationManager.getResource(owner.getResourceFactory()));
+        }
+    }
+
     /** The managers of JDBC, JPA and Hibernate all have this property, but no interface for it. */
     private static boolean manages(Object manager, DataSource dataSource) {
         var properties = new BeanWrapperImpl(manager);
@@ -57,10 +71,7 @@ final class TransactionManagers {
             throw new IllegalStateException("the inbox needs a JdbcTransactionManager or a JpaTransactionManager for its"
                 + " DataSource, and the bean " + name + " is neither");
         });
-        var loader = TransactionManagers.class.getClassLoader();
-        var hasJpa = ClassUtils.isPresent("jakarta.persistence.EntityManagerFactory", loader)
-            && ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", loader);
-        var jpa = hasJpa ? Jpa.create(dataSource, beans) : Optional.<AbstractPlatformTransactionManager>empty();
+        var jpa = HAS_JPA ? Jpa.create(dataSource, beans) : Optional.<AbstractPlatformTransactionManager>empty();
         return jpa.orElseGet(() -> new JdbcTransactionManager(dataSource));
     }
 
@@ -70,6 +81,10 @@ final class TransactionManagers {
             return beans.getBeanProvider(EntityManagerFactory.class).orderedStream()
                 .<AbstractPlatformTransactionManager>map(JpaTransactionManager::new)
                 .filter(it -> manages(it, dataSource)).findFirst();
+        }
+
+        static void clear(Object resource) {
+            if (resource instanceof EntityManagerHolder holder) holder.getEntityManager().clear();
         }
     }
 }

@@ -3,116 +3,258 @@ package sequentialinbox;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
-import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
+import java.util.PriorityQueue;
+import java.util.Set;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.atomic.AtomicInteger;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
+import sequentialinbox.Inbox.Outcome;
 
-/** Processes the stored messages of one consumer, with one thread that polls and a pool of threads for the handlers. */
+/**
+ * Processes the stored messages of one consumer, with one thread that polls and a pool of threads for the handlers. It
+ * can be started once.
+ */
 final class Worker {
     private static final Logger log = LoggerFactory.getLogger(Inbox.class);
-    /** The most that inbox_poll returns. */
-    private static final int MAX_MESSAGES = 10_000;
+    /** A poll skips a context that the broker's reader has locked for a moment, so an empty one proves little (W19). */
+    private static final long FIRST_WAIT_MILLIS = 10;
 
     private final Processor processor;
     private final Calls calls;
     private final int concurrency;
-    private final Object polling;
-    private final Thread.UncaughtExceptionHandler whenBroken;
-    private final AtomicInteger busy = new AtomicInteger();
+    private final BatchSize size;
+    private final Leases leases;
+    private final Backpressure backpressure;
+    private final Set<Share> shares = ConcurrentHashMap.newKeySet();
     private final Semaphore wakeUp = new Semaphore(0);
+    private final CountDownLatch stop = new CountDownLatch(1);
     private volatile Thread poller;
-    private volatile boolean isRunning;
+    private volatile boolean isWorking;
+    private volatile boolean wasAnyDue;
+    private volatile long waitMillis = FIRST_WAIT_MILLIS;
+    private volatile long cancelsAt = Long.MAX_VALUE;
 
-    Worker(Processor processor, int concurrency, Object polling, Thread.UncaughtExceptionHandler whenBroken) {
+    Worker(Processor processor, int concurrency) {
         this.processor = processor;
-        this.calls = processor.calls();
         this.concurrency = concurrency;
-        this.polling = polling;
-        this.whenBroken = whenBroken;
+        calls = processor.calls();
+        size = BatchSize.forWorkers(calls.policy());
+        leases = new Leases(calls);
+        backpressure = new Backpressure(calls.policy(), () -> isWorking && (wasAnyDue || !shares.isEmpty()));
     }
 
-    String consumer() {
-        return calls.consumer();
+    Worker successor() {
+        return new Worker(processor, concurrency);
     }
 
-    void start() {
-        isRunning = true;
-        var threads = new CustomizableThreadFactory("inbox-" + consumer() + "-");
+    Processor processor() {
+        return processor;
+    }
+
+    void start(Thread.UncaughtExceptionHandler whenBroken) {
+        isWorking = true;
+        var threads = new CustomizableThreadFactory("inbox-" + calls.consumer() + "-");
         poller = threads.newThread(() -> run(Executors.newFixedThreadPool(concurrency, threads)));
         poller.setUncaughtExceptionHandler(whenBroken);
         poller.start();
     }
 
     void stop() {
-        isRunning = false;
+        var timeout = calls.policy().shutdownTimeout();
+        if (timeout != null && isWanted()) cancelsAt = Time.now() + timeout.toMillis();
+        stop.countDown();
         wake();
+        Gate.OF_PROCESS.wake();
     }
 
+    /** After the deadline for shutdown, it waits only as long as a reachable database needs to take the messages back. */
     void join() throws InterruptedException {
-        if (poller != null) poller.join();
+        if (poller == null) return;
+        poller.join(hasDeadline() ? Math.max(1, cancelsAt + Session.DEADLINE.toMillis() - Time.now()) : 0);
+    }
+
+    boolean hasDeadline() {
+        return cancelsAt != Long.MAX_VALUE;
+    }
+
+    boolean isAlive() {
+        return isWorking && shares.stream().filter(Share::hasOutlivedLease).count() < concurrency;
     }
 
     void wake() {
         if (wakeUp.availablePermits() == 0) wakeUp.release();
     }
 
+    /** The broker's reader has had outcomes other than PROCESSED, which can mean new work. It may have to wait here. */
+    void onUnprocessed(int notTaken) {
+        if (waitMillis > 1000) wake();
+        if (notTaken > 0) backpressure.yieldFor(notTaken);
+    }
+
+    private boolean isWanted() {
+        return stop.getCount() > 0;
+    }
+
     private void run(ExecutorService handlers) {
         try {
             try {
-                while (isRunning) {
-                    wakeUp.drainPermits();
-                    if (!dispatch(handlers) && isRunning) wakeUp.tryAcquire(1, SECONDS);
-                }
+                while (isWanted()) dispatchOrWait(handlers);
             } finally {
                 handlers.shutdown();
             }
             handlers.awaitTermination(Long.MAX_VALUE, SECONDS);
+            giveBackAtLast();
         } catch (InterruptedException interrupted) {
             handlers.shutdownNow();
+        } finally {
+            isWorking = false;
         }
+    }
+
+    private void giveBackAtLast() {
+        try {
+            leases.giveBackPending();
+        } catch (RuntimeException error) {
+            log.warn("{}: some messages wait for their leases: {}", calls.consumer(), Errors.describe(error));
+        }
+    }
+
+    private void dispatchOrWait(ExecutorService handlers) throws InterruptedException {
+        wakeUp.drainPermits();
+        try {
+            if (shares.size() < concurrency && isWanted() && dispatch(handlers)) {
+                waitMillis = FIRST_WAIT_MILLIS;
+                return;
+            }
+        } catch (RuntimeException error) {
+            wasAnyDue = false;
+            calls.database().throwIfNotInstalled(error);
+            log.warn("{}: cannot poll: {}", calls.consumer(), Errors.describe(error));
+            stop.await(1, SECONDS);
+            return;
+        }
+        var longest = Math.max(1, calls.policy().pollInterval().toMillis());
+        var isWoken = !isWanted() || wakeUp.tryAcquire(Math.min(waitMillis, longest), MILLISECONDS);
+        waitMillis = isWoken ? FIRST_WAIT_MILLIS : Math.min(2 * waitMillis, longest);
     }
 
     /** Polls for the idle threads. Returns whether anything was due. */
     private boolean dispatch(ExecutorService handlers) throws InterruptedException {
-        synchronized (polling) {
-            try {
-                var idle = Math.min(concurrency - busy.get(), MAX_MESSAGES);
-                var due = idle > 0 && isRunning ? calls.poll(idle) : List.<Delivery>of();
-                for (var delivery : due) {
-                    if (!isRunning) {
-                        calls.postpone(delivery, Duration.ZERO);
-                        continue;
-                    }
-                    var done = new CountDownLatch(1);
-                    busy.incrementAndGet();
-                    handlers.execute(() -> handle(delivery, done));
-                    if (delivery.isAlone()) done.await(calls.policy().lease().toMillis(), MILLISECONDS);
-                }
-                return !due.isEmpty();
-            } catch (RuntimeException error) {
-                calls.database().throwIfNotInstalled(error);
-                log.warn("{}: cannot poll: {}", consumer(), Errors.describe(error));
-                return false;
-            }
+        var due = Gate.OF_PROCESS.poll(this::poll, leases::giveBack, calls.policy().lease(), this::isWanted);
+        wasAnyDue = !due.isEmpty();
+        if (due.isEmpty()) backpressure.wake();
+        for (var deliveries : spread(due, concurrency - shares.size())) {
+            var share = new Share(deliveries);
+            shares.add(share);
+            handlers.execute(share);
         }
+        return !due.isEmpty();
     }
 
-    private void handle(Delivery delivery, CountDownLatch done) {
-        try {
-            processor.process(delivery);
-        } catch (RuntimeException error) {
-            log.warn("{}: message {} waits for its lease: {}", consumer(), delivery.message().id(), Errors.describe(error));
-        } finally {
-            busy.decrementAndGet();
-            done.countDown();
-            wake();
+    private List<Delivery> poll() {
+        leases.giveBackPending();
+        var perThread = size.get();
+        var count = (long) (concurrency - shares.size()) * perThread;
+        return isWanted() ? calls.poll((int) Math.min(count, Calls.MAX_MESSAGES), perThread) : List.of();
+    }
+
+    /** Gives each context's run, whose rows are adjacent, to the thread that has the least so far (W38). */
+    private static List<List<Delivery>> spread(List<Delivery> due, int threads) {
+        var lists = new PriorityQueue<List<Delivery>>(Comparator.comparingInt(List::size));
+        var start = 0;
+        while (start < due.size()) {
+            var end = start + 1;
+            while (end < due.size() && due.get(end).isInContextOf(due.get(start))) end++;
+            var list = lists.size() < threads ? new ArrayList<Delivery>() : lists.remove();
+            list.addAll(due.subList(start, end));
+            lists.add(list);
+            start = end;
+        }
+        return List.copyOf(lists);
+    }
+
+    /** The messages of a poll that one thread processes. */
+    private final class Share implements Runnable, Attempt.Owner {
+        /** After this time, other threads should get what it has not started. */
+        private static final long MAX_MILLIS = 1000;
+
+        private final Batches batches = new Batches(processor, size, this);
+        private final List<Delivery> rest;
+        private volatile Attempt attempt;
+
+        Share(List<Delivery> deliveries) {
+            rest = deliveries;
+        }
+
+        @Override
+        public void run() {
+            var first = rest.get(0);
+            try {
+                processOrGiveBack();
+            } finally {
+                if (first.isAlone()) Gate.OF_PROCESS.open(first);
+                shares.remove(this);
+                wake();
+            }
+        }
+
+        private void processOrGiveBack() {
+            var until = Time.now() + MAX_MILLIS;
+            try {
+                while (!rest.isEmpty() && isWanted() && Time.now() <= until) processSome();
+            } catch (CancellationException cancelled) {
+                log.warn("{}: the shutdown has cancelled message {}", calls.consumer(), rest.get(0).message().id());
+            } catch (RuntimeException error) {
+                if (Errors.isOutage(error)) {
+                    leases.giveBackAfterOutage(rest, error);
+                    return;
+                }
+                leases.leave(rest.remove(0), error);
+            }
+            leases.giveBack(rest);
+        }
+
+        private void processSome() {
+            var outcomes = new ArrayList<Outcome>();
+            try {
+                batches.processSome(rest, outcomes);
+            } catch (RuntimeException error) {
+                rest.subList(0, outcomes.size()).clear();
+                throw error;
+            }
+            var finished = List.copyOf(rest.subList(0, outcomes.size()));
+            rest.subList(0, outcomes.size()).clear();
+            for (int i = 0; i < finished.size(); i++) {
+                // A failure ends the lease of its whole context, so the rest of that run is no longer ours.
+                var isFailure = outcomes.get(i) != Outcome.PROCESSED && outcomes.get(i) != Outcome.NOT_TAKEN;
+                if (isFailure) rest.removeIf(finished.get(i)::isInContextOf);
+            }
+            leases.onFinished(finished);
+            backpressure.onFinished(finished.size());
+        }
+
+        boolean hasOutlivedLease() {
+            var current = attempt;
+            return current != null && current.handlerMillis() > calls.policy().lease().toMillis();
+        }
+
+        @Override
+        public void onStart(Attempt started) {
+            attempt = started;
+        }
+
+        @Override
+        public boolean isCancelled() {
+            return Time.now() >= cancelsAt;
         }
     }
 }

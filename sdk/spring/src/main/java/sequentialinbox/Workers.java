@@ -2,6 +2,8 @@ package sequentialinbox;
 
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
@@ -14,8 +16,6 @@ final class Workers {
 
     private final Database database;
     private final List<Worker> all = new CopyOnWriteArrayList<>();
-    /** Held from a poll until its "alone" message is handled: a crash counts against all of those that we hold. */
-    private final Object polling = new Object();
     private volatile ApplicationEventPublisher events = event -> {};
     private volatile boolean isRunning;
 
@@ -29,27 +29,33 @@ final class Workers {
 
     synchronized void add(Processor processor, int concurrency) {
         if (isRunning) database.checkInstalled();
-        var worker = new Worker(processor, concurrency, polling, this::reportBroken);
+        var worker = new Worker(processor, concurrency);
         all.add(worker);
-        if (isRunning) worker.start();
+        if (isRunning) worker.start(this::reportBroken);
     }
 
     synchronized void start() {
         if (isRunning) return;
         if (!all.isEmpty()) database.checkInstalled();
         isRunning = true;
-        all.forEach(Worker::start);
+        all.replaceAll(Worker::successor);
+        all.forEach(it -> it.start(this::reportBroken));
     }
 
-    /** Waits for the running handlers. */
     void stop() {
         synchronized (this) {
             isRunning = false;
             all.forEach(Worker::stop);
         }
         log.info("stopping");
+    }
+
+    /** Waits until these workers have ended. */
+    void join(Predicate<Worker> which) {
         try {
-            for (var worker : all) worker.join();
+            for (var worker : all) {
+                if (which.test(worker)) worker.join();
+            }
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
         }
@@ -59,16 +65,39 @@ final class Workers {
         return isRunning;
     }
 
-    void wake(String consumer) {
-        for (var worker : all) {
-            if (worker.consumer().equals(consumer)) worker.wake();
+    boolean isAlive(Processor processor) {
+        return all.stream().anyMatch(it -> it.processor() == processor && it.isAlive());
+    }
+
+    /** Those of every consumer with this name. */
+    Stream<Worker> named(String consumer) {
+        return all.stream().filter(it -> it.processor().calls().consumer().equals(consumer));
+    }
+
+    /** A handler that postpones by 0 has asked for its message at once, so this waits for that one. */
+    void drain(Processor processor) {
+        try {
+            while (true) {
+                var polledAt = Time.now();
+                if (processNext(processor)) continue;
+                if (polledAt >= processor.shortDelaysEndAt()) return;
+                Thread.sleep(Math.max(0, processor.shortDelaysEndAt() - Time.now()));
+            }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
         }
     }
 
-    void drain(Processor processor) {
-        synchronized (polling) {
-            var calls = processor.calls();
-            for (var due = calls.poll(1); !due.isEmpty(); due = calls.poll(1)) processor.process(due.get(0));
+    private static boolean processNext(Processor processor) throws InterruptedException {
+        var calls = processor.calls();
+        var due = Gate.OF_PROCESS.poll(
+            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.get(0), true), calls.policy().lease(), () -> true);
+        if (due.isEmpty()) return false;
+        try {
+            processor.process(due.get(0), null);
+            return true;
+        } finally {
+            Gate.OF_PROCESS.open(due.get(0));
         }
     }
 

@@ -1,0 +1,48 @@
+package sequentialinbox;
+
+import java.util.Map;
+import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import org.springframework.kafka.KafkaException;
+import org.springframework.kafka.listener.DefaultErrorHandler;
+import org.springframework.kafka.listener.ListenerUtils;
+import org.springframework.kafka.listener.MessageListenerContainer;
+import org.springframework.util.backoff.FixedBackOff;
+
+/** Repeats what a listener has failed on every second, whatever the error. */
+final class RepeatForever extends DefaultErrorHandler {
+    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
+    private static final long PAUSE_MILLIS = 1000;
+
+    RepeatForever() {
+        super(new FixedBackOff(PAUSE_MILLIS, FixedBackOff.UNLIMITED_ATTEMPTS));
+        setClassifications(Map.of(), true);
+        setRetryListeners((record, error, attempt) -> log.warn("{}-{}@{} will be repeated after attempt {}: {}",
+            record.topic(), record.partition(), record.offset(), attempt, Errors.describe(error)));
+    }
+
+    /**
+     * Repeats the whole poll. For a BatchListenerFailedException, Spring would commit the offsets before the record that
+     * it names, although their transaction may have been rolled back.
+     */
+    @Override
+    public void handleBatch(
+            Exception error, ConsumerRecords<?, ?> records, Consumer<?, ?> consumer, MessageListenerContainer container,
+            Runnable invokeListener) {
+        for (var partition : records.partitions()) {
+            var ofPartition = records.records(partition);
+            if (ofPartition.isEmpty() || !consumer.assignment().contains(partition)) continue;
+            consumer.seek(partition, ofPartition.get(0).offset());
+            log.warn("{} will be repeated from offset {}: {}", partition, ofPartition.get(0).offset(), Errors.describe(error));
+        }
+        try {
+            ListenerUtils.stoppableSleep(container, PAUSE_MILLIS);
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
+        // If this returned, the container would commit their offsets.
+        throw new KafkaException("the records will be repeated", KafkaException.Level.DEBUG, null);
+    }
+}

@@ -1,0 +1,14 @@
+package sequentialinbox;
+
+/** A clock that is never set back. It counts milliseconds, because 1,000 years do not fit into a long as nanoseconds. */
+final class Time {
+    private Time() {}
+
+    static long now() {
+        return System.nanoTime() / 1_000_000;
+    }
+
+    static long since(long start) {
+        return now() - start;
+    }
+}
