@@ -1,26 +1,12 @@
-//! The consumer and its settings.
+//! The consumer and its settings. Its other methods are in `consumer/calls.rs`.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::{handler::Running, lost::Losses};
+use crate::state::{Kind, State};
 
-/// Decides which SQL functions get the messages of the broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// `inbox_take`
-    Protocol,
-    /// `inbox_claim`
-    Plain,
-    /// `inbox_receive`, or `inbox_claim` without a context
-    Sequence,
-}
+mod calls;
 
 /// Processes each message in its own transaction.
 ///
@@ -38,28 +24,7 @@ pub(crate) enum Kind {
 /// let orders = Consumer::new("orders").give_up_after(5).timeout(Duration::from_secs(30));
 /// ```
 #[derive(Debug, Clone)]
-pub struct Consumer {
-    pub(crate) name: String,
-    pub(crate) kind: Kind,
-    /// Message types that are known to belong to the sequence.
-    pub(crate) types: Arc<Mutex<BTreeSet<String>>>,
-    /// Whether a batch is sorted by context, so that handlers lock their own rows in one order.
-    pub(crate) sorts_batches: bool,
-    /// Whether a handler's conflict with another transaction uses an attempt.
-    pub(crate) counts_conflicts: bool,
-    pub(crate) schema: Option<String>,
-    pub(crate) give_up_after: u32,
-    pub(crate) retry_after: Duration,
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) lease: Duration,
-    pub(crate) poll_interval: Duration,
-    pub(crate) drain_limit: usize,
-    pub(crate) stop: CancellationToken,
-    /// Wakes an idle worker before its poll interval is over.
-    pub(crate) wake: Arc<Notify>,
-    pub(crate) running: Arc<Running>,
-    pub(crate) losses: Arc<Losses>,
-}
+pub struct Consumer(State);
 
 impl Consumer {
     /// Creates a consumer that processes each message once. If `name` is a declared sequence, it
@@ -72,33 +37,42 @@ impl Consumer {
     /// run [`work`](Self::work) or [`sweep`](Self::sweep)** to process those. An invalid message,
     /// such as one without an id, becomes a dead letter.
     pub fn new(name: impl Into<String>) -> Self {
-        Self {
-            name: name.into(),
-            kind: Kind::Protocol,
-            types: Arc::default(),
-            sorts_batches: false,
-            counts_conflicts: false,
-            schema: None,
-            give_up_after: 10,
-            retry_after: Duration::from_secs(10),
-            timeout: None,
-            lease: Duration::from_secs(30),
-            poll_interval: Duration::from_secs(1),
-            drain_limit: usize::MAX,
-            stop: CancellationToken::new(),
-            wake: Arc::default(),
-            running: Arc::default(),
-            losses: Arc::default(),
-        }
+        Self(State::new(name.into()))
+    }
+
+    /// Creates a consumer that processes each message once, in any order, and lets the broker drive
+    /// the retries.
+    ///
+    /// Unlike with [`new`](Self::new), a redelivery retries a failed message at once, and an invalid
+    /// message is an [`Error::InvalidMessage`].
+    pub fn plain(name: impl Into<String>) -> Self {
+        Self(State {
+            kind: Kind::Plain,
+            sorts_batches: true,
+            counts_conflicts: true,
+            ..State::new(name.into())
+        })
+    }
+
+    /// Does the same as [`plain`](Self::plain) for a declared sequence, whose messages it processes
+    /// in order. After each message, it drains the stored ones that have waited for it.
+    ///
+    /// Messages without a context have no place in the order, and are only deduplicated. If the
+    /// sequence declares no types, use its name as the message type.
+    pub fn sequence(name: impl Into<String>) -> Self {
+        Self(State {
+            kind: Kind::Sequence,
+            ..Self::plain(name).0
+        })
     }
 
     /// Sets the schema of the inbox. By default, the `search_path` decides. Name the schema if
     /// others can create objects in a schema of your `search_path`.
     #[must_use]
     pub fn in_schema(mut self, schema: impl Into<String>) -> Self {
-        self.schema = Some(schema.into());
+        self.0.schema = Some(schema.into());
         // In another inbox, the same id is another message.
-        (self.running, self.losses) = Default::default();
+        (self.0.running, self.0.losses) = Default::default();
         self
     }
 
@@ -107,7 +81,7 @@ impl Consumer {
     /// default is 10.
     #[must_use]
     pub fn give_up_after(mut self, failures: u32) -> Self {
-        self.give_up_after = failures;
+        self.0.give_up_after = failures;
         self
     }
 
@@ -116,7 +90,7 @@ impl Consumer {
     /// The default is 10 seconds.
     #[must_use]
     pub fn retry_after(mut self, pause: Duration) -> Self {
-        self.retry_after = pause;
+        self.0.retry_after = pause;
         self
     }
 
@@ -125,7 +99,7 @@ impl Consumer {
     /// long again. There is no limit by default. A limit costs a round trip for each message.
     #[must_use]
     pub fn timeout(mut self, limit: Duration) -> Self {
-        self.timeout = Some(limit);
+        self.0.timeout = Some(limit);
         self
     }
 
@@ -134,7 +108,7 @@ impl Consumer {
     /// lease, and a warning is logged. The default is 30 seconds.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
-        self.lease = lease;
+        self.0.lease = lease;
         self
     }
 
@@ -142,7 +116,7 @@ impl Consumer {
     /// poll while nothing is due. Shorten it for lower latency. The default is one second.
     #[must_use]
     pub fn poll_interval(mut self, interval: Duration) -> Self {
-        self.poll_interval = interval;
+        self.0.poll_interval = interval;
         self
     }
 
@@ -151,7 +125,7 @@ impl Consumer {
     /// The next sweep continues. There is no limit by default.
     #[must_use]
     pub fn drain_limit(mut self, messages: usize) -> Self {
-        self.drain_limit = messages.max(1);
+        self.0.drain_limit = messages.max(1);
         self
     }
 
@@ -159,7 +133,7 @@ impl Consumer {
     /// and gives back those that it has only polled, so that the next process gets them at once.
     #[must_use]
     pub fn stop_with(mut self, token: CancellationToken) -> Self {
-        self.stop = token;
+        self.0.stop = token;
         self
     }
 }

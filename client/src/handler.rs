@@ -1,66 +1,39 @@
 //! Calls the handler: never twice at once for a message, and within its time limits.
 
-use std::{
-    any::Any,
-    collections::HashSet,
-    panic::AssertUnwindSafe,
-    pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{any::Any, panic::AssertUnwindSafe, pin::pin};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time;
 use tracing::{Instrument, info_span, warn};
 
 use crate::{
-    consumer::Consumer,
-    delivery::{Delivery, Key},
-    driver::{Driver, Executor, Value},
+    delivery::Delivery,
+    driver::{Connection, Driver, Executor, Value},
     error::{Error, HandlerError},
     message::Message,
     outcome::{Outcome, Work},
-    run::HandlerFuture,
+    state::State,
 };
 
-/// The messages whose handlers are running.
-///
-/// A handler can outlive its session, and the inbox then hands its message out again. If that
-/// started another handler, one message that hangs would occupy every worker.
-#[derive(Debug, Default)]
-pub(crate) struct Running(Mutex<HashSet<Key>>);
+/// What a handler returns: `Box::pin(async { … })`.
+pub type HandlerFuture<'t> = BoxFuture<'t, Result<(), HandlerError>>;
 
-impl Running {
-    fn keys(&self) -> MutexGuard<'_, HashSet<Key>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
+pub type Handle<'t, C, P> = <<C as Connection<P>>::Driver as Driver>::Handle<'t>;
 
-    fn start(&self, batch: &[&Delivery<'_, '_>]) -> Result<Started<'_>, HandlerError> {
-        let keys: Vec<_> = batch.iter().map(|it| it.key()).collect();
-        let mut running = self.keys();
-        if let Some(place) = keys.iter().position(|it| running.contains(it)) {
-            let message = batch[place].message;
-            return Err(message.failed("an earlier handler of this message is still running"));
-        }
-        running.extend(keys.iter().cloned());
-        Ok(Started(self, keys))
-    }
-}
-
-/// Keeps messages in [`Running`] until their handler ends or is dropped.
-struct Started<'r>(&'r Running, Vec<Key>);
-
-impl Drop for Started<'_> {
-    fn drop(&mut self) {
-        let mut running = self.0.keys();
-        for key in &self.1 {
-            running.remove(key);
-        }
-    }
+/// Makes a handler for slices of one message from a handler for one message.
+pub(crate) fn one_by_one<'m, D: Driver, F>(
+    mut handler: F,
+) -> impl for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send
+where
+    F: for<'t> FnMut(D::Handle<'t>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
+{
+    move |handle, messages| handler(handle, messages[0])
 }
 
 /// Calls the handler in an open transaction and commits.
 pub(crate) async fn handle<'m, D, F>(
-    consumer: &Consumer,
+    consumer: &State,
     mut work: Work<'_, D>,
     handler: &mut F,
     batch: &[&Delivery<'_, 'm>],

@@ -37,7 +37,6 @@ pub use self::{
     protocol::{Polled, done, poll, postpone, put, record_failure, take},
 };
 use crate::{
-    consumer::Consumer,
     driver::{CHECK_TRANSACTION, Connection, Driver, Executor},
     error::Error,
 };
@@ -66,22 +65,10 @@ where
     install_in(connection.driver(), None).await
 }
 
-impl Consumer {
-    /// Does the same as [`inbox::install`](install) in the schema of [`in_schema`](Self::in_schema),
-    /// which it creates if necessary.
-    ///
-    /// # Errors
-    ///
-    /// The role must own the schema's tables or be allowed to create them.
-    pub async fn install<C, P>(&self, connection: &mut C) -> Result<(), Error>
-    where
-        C: Connection<P>,
-    {
-        install_in(connection.driver(), self.schema.as_deref()).await
-    }
-}
-
-async fn install_in<D: Driver>(connection: &mut D, schema: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn install_in<D: Driver>(
+    connection: &mut D,
+    schema: Option<&str>,
+) -> Result<(), Error> {
     let mut transaction = connection.begin().await?;
     let set = "SELECT pg_catalog.set_config('inbox_install.' || $1, $2, true)";
     for (name, value) in [("keep_newer", Some("on")), ("schema", schema)] {

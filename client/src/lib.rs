@@ -5,30 +5,34 @@
 #[cfg(not(any(feature = "tokio-postgres", feature = "sqlx")))]
 compile_error!("enable the feature `tokio-postgres` or `sqlx`");
 
-mod begin;
 mod consumer;
 mod delivery;
+mod drain;
 mod driver;
 mod error;
+mod failure;
 mod handler;
 pub mod inbox;
+mod lease;
+mod level;
 mod lost;
 mod lower;
 mod message;
 mod outcome;
-mod process;
 mod protocol;
 mod put;
 mod run;
+mod running;
+mod state;
 mod sweep;
+mod text;
 mod worker;
 
 pub use crate::{
     consumer::Consumer,
     driver::{Connection, Driver, Executor},
     error::{Error, HandlerError},
+    handler::{Handle, HandlerFuture},
     message::{InstanceNumber, Message, RecordNumber},
-    outcome::{Begun, Outcome, Status, Work},
-    protocol::Swept,
-    run::{Handle, HandlerFuture},
+    outcome::{Begun, Outcome, Status, Swept, Work},
 };

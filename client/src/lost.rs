@@ -11,11 +11,9 @@ use std::{
 };
 
 use crate::{
-    consumer::{Consumer, Kind},
     delivery::{Delivery, Key},
     driver::{Connection, Driver},
-    error::{Error, HandlerError, Verdict},
-    run::Failure,
+    error::{Error, HandlerError},
 };
 
 /// A consumer remembers no more messages.
@@ -71,36 +69,6 @@ impl Losses {
 impl fmt::Debug for Losses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Losses({})", self.all().len())
-    }
-}
-
-impl Consumer {
-    /// Remembers a message if this error has ended its connection.
-    pub(crate) fn remember(&self, delivery: &Delivery<'_, '_>, error: &Error, is_repeat: bool) {
-        let loss = match unrecorded(error) {
-            Some(failure) if is_repeat || self.kind == Kind::Protocol => Loss::Unrecorded(failure),
-            // With the lower level, a redelivery is a retry, and only the second loss in a row counts.
-            Some(_) => Loss::Suspected,
-            None if is_repeat && error.needs_new_connection() => Loss::Suspected,
-            None => return,
-        };
-        self.losses.add(delivery, loss);
-    }
-}
-
-/// Returns a copy of the failure in this error, if only a new connection can record it.
-pub(crate) fn unrecorded(error: &Error) -> Option<HandlerError> {
-    let text = |of| Failure::of(of).text.into();
-    match error {
-        _ if !error.needs_new_connection() => None,
-        Error::Handler { source, .. } => Some(match Verdict::of(source) {
-            Some(&Verdict::Postponed(delay)) => Verdict::Postponed(delay).into(),
-            Some(Verdict::Permanent(_)) => Verdict::Permanent(text(source)).into(),
-            None => text(source),
-        }),
-        // The inbox ignores this failure if the commit has succeeded.
-        Error::CommitUnknown(_) => Some(error.to_string().into()),
-        _ => None,
     }
 }
 

@@ -140,3 +140,34 @@ pub enum Status {
     /// [postponed](crate::Message::postponed) it, or its take has failed, as at a timeout.
     Postponed,
 }
+
+/// How many stored messages a call has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Swept {
+    /// Messages that were processed.
+    pub processed: usize,
+    /// Messages whose handler failed. The inbox retries them, or they are dead letters.
+    pub failed: usize,
+    /// Whether the call has reached the [`drain_limit`](crate::Consumer::drain_limit), so that more
+    /// messages may be due.
+    pub more: bool,
+}
+
+impl Swept {
+    /// Counts a result, or returns its error if the inbox has not recorded it.
+    pub(crate) fn count(&mut self, result: Result<Outcome, Error>) -> Result<(), Error> {
+        match result.map(|outcome| outcome.status) {
+            Ok(Status::Processed) => self.processed += 1,
+            Ok(Status::NotTaken | Status::Postponed) => {}
+            Err(error) if !error.is_stored() => return Err(error),
+            _ => self.failed += 1,
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.processed += other.processed;
+        self.failed += other.failed;
+    }
+}

@@ -5,17 +5,18 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use crate::{
-    consumer::Consumer,
     delivery::Delivery,
     driver::Driver,
     error::Error,
+    failure::Failure,
     inbox::{
-        call::{Call, Recorded, Retries},
-        protocol::{self as calls, Polled, Scope},
+        call::{Call, Recorded},
+        protocol as calls,
     },
+    level::Level,
     message::Message,
     outcome::{Outcome, Status, Work},
-    run::{Failure, HandlerFuture, Level, Run},
+    state::State,
 };
 
 /// How long a message waits whose take has failed.
@@ -25,13 +26,13 @@ const DELAY_AFTER_TAKE: Duration = Duration::from_secs(1);
 pub(crate) struct Protocol;
 
 impl<D: Driver> Level<D> for Protocol {
-    fn delivery<'a, 'm>(&self, _: &Consumer, message: &'a Message<'m>) -> Delivery<'a, 'm> {
+    fn delivery<'a, 'm>(&self, _: &State, message: &'a Message<'m>) -> Delivery<'a, 'm> {
         Delivery::new(message)
     }
 
     fn decide<'f>(
         &self,
-        consumer: &'f Consumer,
+        consumer: &'f State,
         work: &'f mut Work<'_, D>,
         batch: &'f [&Delivery<'_, '_>],
     ) -> BoxFuture<'f, Result<Vec<Outcome>, Error>> {
@@ -48,7 +49,7 @@ impl<D: Driver> Level<D> for Protocol {
 
     fn record_failure<'f>(
         &self,
-        consumer: &'f Consumer,
+        consumer: &'f State,
         connection: &'f mut D,
         delivery: &'f Delivery<'_, '_>,
         failure: &'f Failure,
@@ -56,7 +57,7 @@ impl<D: Driver> Level<D> for Protocol {
         Box::pin(async move {
             let (text, sqlstate) = (&failure.text, failure.sqlstate.as_deref());
             let (name, retries) = (&consumer.name, consumer.retries_for(failure));
-            let storing = consumer.store(connection, delivery, |it| {
+            let storing = store(consumer, connection, delivery, |it| {
                 calls::record_failure_of(name, it, text, sqlstate, retries)
             });
             Ok(match storing.await? {
@@ -69,13 +70,13 @@ impl<D: Driver> Level<D> for Protocol {
 
     fn postpone<'f>(
         &self,
-        consumer: &'f Consumer,
+        consumer: &'f State,
         connection: &'f mut D,
         delivery: &'f Delivery<'_, '_>,
         delay: Duration,
     ) -> BoxFuture<'f, Result<Outcome, Error>> {
         Box::pin(async move {
-            let storing = consumer.store(connection, delivery, |it| {
+            let storing = store(consumer, connection, delivery, |it| {
                 calls::postpone_of(&consumer.name, it, delay)
             });
             Ok(match storing.await? {
@@ -88,7 +89,7 @@ impl<D: Driver> Level<D> for Protocol {
 
     fn set_aside<'f>(
         &self,
-        consumer: &'f Consumer,
+        consumer: &'f State,
         connection: &'f mut D,
         delivery: &'f Delivery<'_, '_>,
         error: Error,
@@ -110,190 +111,24 @@ impl<D: Driver> Level<D> for Protocol {
     }
 }
 
-/// A stored message on which this process has a lease.
-pub(crate) struct Leased {
-    message: Message<'static>,
-    /// `false` for a plain message, even if its envelope has a context.
-    is_ordered: bool,
-    /// See [`Polled::is_alone`].
-    pub(crate) is_alone: bool,
-}
-
-impl Leased {
-    fn new(polled: Polled) -> Self {
-        Self {
-            is_ordered: polled.message.context.is_some(),
-            message: polled.message.without_envelope(),
-            is_alone: polled.is_alone,
+/// Runs a call that stores a message for later.
+async fn store<'a, 'm, D: Driver>(
+    consumer: &'a State,
+    connection: &mut D,
+    delivery: &Delivery<'a, 'm>,
+    call: impl Fn(&Delivery<'a, 'm>) -> Call<'a, Recorded>,
+) -> Result<Recorded, Error> {
+    match consumer
+        .qualify(call(delivery))
+        .autocommit(connection)
+        .await
+    {
+        Err(error) if delivery.is_missed(&error) => {
+            consumer
+                .qualify(call(&delivery.whole()))
+                .autocommit(connection)
+                .await
         }
-    }
-
-    pub(crate) fn delivery(&self) -> Delivery<'_, 'static> {
-        let mut delivery = Delivery::leased(&self.message);
-        delivery.context.take_if(|_| !self.is_ordered);
-        delivery
-    }
-}
-
-/// How many stored messages the handler of a batch gets at most.
-pub(crate) const BATCH_SIZE: usize = 100;
-
-/// How many stored messages a call has taken.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct Swept {
-    /// Messages that were processed.
-    pub processed: usize,
-    /// Messages whose handler failed. The inbox retries them, or they are dead letters.
-    pub failed: usize,
-    /// Whether the call has reached the [`drain_limit`](Consumer::drain_limit), so that more
-    /// messages may be due.
-    pub more: bool,
-}
-
-impl Swept {
-    /// Counts a result, or returns its error if the inbox has not recorded it.
-    pub(crate) fn count(&mut self, result: Result<Outcome, Error>) -> Result<(), Error> {
-        match result.map(|outcome| outcome.status) {
-            Ok(Status::Processed) => self.processed += 1,
-            Ok(Status::NotTaken | Status::Postponed) => {}
-            Err(error) if !error.is_stored() => return Err(error),
-            _ => self.failed += 1,
-        }
-        Ok(())
-    }
-
-    pub(crate) fn add(&mut self, other: Self) {
-        self.processed += other.processed;
-        self.failed += other.failed;
-    }
-}
-
-impl Consumer {
-    pub(crate) fn qualify<'a, T>(&'a self, call: Call<'a, T>) -> Call<'a, T> {
-        call.in_schema(self.schema.as_deref())
-    }
-
-    fn retries(&self) -> Retries {
-        Retries {
-            max_attempts: self.give_up_after,
-            backoff: self.retry_after,
-        }
-    }
-
-    pub(crate) fn retries_for(&self, failure: &Failure) -> Retries {
-        let mut retries = self.retries();
-        if failure.is_permanent {
-            retries.max_attempts = 1;
-        }
-        retries
-    }
-
-    /// Runs a call that stores a message for later.
-    async fn store<'a, 'm, D: Driver>(
-        &'a self,
-        connection: &mut D,
-        delivery: &Delivery<'a, 'm>,
-        call: impl Fn(&Delivery<'a, 'm>) -> Call<'a, Recorded>,
-    ) -> Result<Recorded, Error> {
-        match self.qualify(call(delivery)).autocommit(connection).await {
-            Err(error) if delivery.is_missed(&error) => {
-                self.qualify(call(&delivery.whole()))
-                    .autocommit(connection)
-                    .await
-            }
-            result => result,
-        }
-    }
-
-    /// Ends the leases of messages that this process will not begin.
-    pub(crate) async fn give_back<D: Driver>(
-        &self,
-        connection: &mut D,
-        polled: &[Leased],
-    ) -> Result<(), Error> {
-        // The first message of a context brings the others with it.
-        for run in polled
-            .chunk_by(|a, b| a.is_ordered && b.is_ordered && a.message.context == b.message.context)
-        {
-            Protocol
-                .postpone(self, connection, &run[0].delivery(), Duration::ZERO)
-                .await?;
-        }
-        Ok(())
-    }
-
-    fn poll_call<'a>(&'a self, count: usize, scope: Scope<'a>) -> Call<'a, Vec<Polled>> {
-        self.qualify(calls::poll_in(
-            scope,
-            &self.name,
-            count,
-            self.lease,
-            self.retries(),
-        ))
-    }
-
-    pub(crate) async fn poll<D: Driver>(
-        &self,
-        connection: &mut D,
-        count: usize,
-        scope: Scope<'_>,
-    ) -> Result<Vec<Leased>, Error> {
-        let polled = self.poll_call(count, scope).autocommit(connection).await?;
-        Ok(polled.into_iter().map(Leased::new).collect())
-    }
-
-    /// Polls in the transaction of the handler, so that a dropped [`Work`] leaves no lease behind.
-    pub(crate) async fn take_next<'c, D: Driver>(
-        &self,
-        connection: &'c mut D,
-    ) -> Result<Option<(Work<'c, D>, Message<'static>)>, Error> {
-        let mut work = Work::begin(connection).await?;
-        while let Some(polled) = self
-            .poll_call(1, Scope::All)
-            .run(work.handle())
-            .await?
-            .pop()
-        {
-            let leased = Leased::new(polled);
-            let outcomes = Protocol
-                .decide(self, &mut work, &[&leased.delivery()])
-                .await?;
-            if outcomes[0].status == Status::Processed {
-                return Ok(Some((work, leased.message)));
-            }
-        }
-        work.commit().await?;
-        Ok(None)
-    }
-}
-
-impl<'m, D, F> Run<'_, D, F>
-where
-    D: Driver,
-    F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
-{
-    /// Polls and processes batches of this size until a poll is empty. It never leases more than it
-    /// processes at once.
-    pub(crate) async fn sweep(&mut self, size: usize, scope: Scope<'_>) -> Result<Swept, Error> {
-        let mut swept = Swept::default();
-        let mut left = self.consumer.drain_limit;
-        while left > 0 && !self.consumer.stop.is_cancelled() {
-            let polled = self
-                .consumer
-                .poll(self.connection, size.min(left), scope)
-                .await?;
-            if polled.is_empty() || self.consumer.stop.is_cancelled() {
-                self.consumer.give_back(self.connection, &polled).await?;
-                break;
-            }
-            left = left.saturating_sub(polled.len());
-            let batch: Vec<_> = polled.iter().map(Leased::delivery).collect();
-            for result in self.batch(&batch).await {
-                swept.count(result)?;
-            }
-        }
-        swept.more = left == 0;
-        Ok(swept)
+        result => result,
     }
 }

@@ -1,104 +1,22 @@
 //! Calls the handler, finds the message that failed, and records its failure.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
-
-use futures_util::future::BoxFuture;
-use tokio::time::error::Elapsed;
-use tracing::{debug, error, info, warn};
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    consumer::Consumer,
-    delivery::{BATCH_LIMIT, Delivery, without_nul},
-    driver::{Connection, Driver},
-    error::{Conflicts, Error, HandlerError, Verdict, with_causes},
-    handler::handle,
+    delivery::Delivery,
+    driver::Driver,
+    error::{Conflicts, Error},
+    handler::{HandlerFuture, handle},
+    level::{self, Level},
     lost::Loss,
     message::Message,
-    outcome::{Outcome, Status, Work},
+    outcome::{Outcome, Status},
+    state::State,
 };
-
-/// What a handler returns: `Box::pin(async { … })`.
-pub type HandlerFuture<'t> = BoxFuture<'t, Result<(), HandlerError>>;
-
-/// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
-pub type Handle<'t, C, P> = <<C as Connection<P>>::Driver as Driver>::Handle<'t>;
-
-/// The inbox gets no more characters of an error's text.
-const LONGEST_ERROR: usize = 8_000;
 
 /// After a failure, the rest of a batch is taken again. A longer rest is halved, because otherwise
 /// the work would be quadratic when all messages fail.
 const LONGEST_REST: usize = 128;
-
-/// The SQL functions that decide about messages and count their failures.
-pub(crate) trait Level<D: Driver>: Sync {
-    /// Returns what these functions are told about a message from the broker.
-    fn delivery<'a, 'm>(&self, consumer: &Consumer, message: &'a Message<'m>) -> Delivery<'a, 'm>;
-
-    /// Returns the outcome that each message has if the transaction commits.
-    fn decide<'f>(
-        &self,
-        consumer: &'f Consumer,
-        work: &'f mut Work<'_, D>,
-        batch: &'f [&Delivery<'_, '_>],
-    ) -> BoxFuture<'f, Result<Vec<Outcome>, Error>>;
-
-    /// Lets the inbox count a failure. Returns `None` if it will retry the message.
-    fn record_failure<'f>(
-        &self,
-        consumer: &'f Consumer,
-        connection: &'f mut D,
-        delivery: &'f Delivery<'_, '_>,
-        failure: &'f Failure,
-    ) -> BoxFuture<'f, Result<Option<Outcome>, Error>>;
-
-    /// Stores a message for later, without using an attempt.
-    fn postpone<'f>(
-        &self,
-        consumer: &'f Consumer,
-        connection: &'f mut D,
-        delivery: &'f Delivery<'_, '_>,
-        delay: Duration,
-    ) -> BoxFuture<'f, Result<Outcome, Error>>;
-
-    /// Stores a message whose transaction has failed outside the handler, or returns the error.
-    fn set_aside<'f>(
-        &self,
-        consumer: &'f Consumer,
-        connection: &'f mut D,
-        delivery: &'f Delivery<'_, '_>,
-        error: Error,
-    ) -> BoxFuture<'f, Result<Outcome, Error>>;
-}
-
-/// Why a message was not processed, as the inbox stores it.
-pub(crate) struct Failure {
-    pub(crate) text: String,
-    pub(crate) sqlstate: Option<String>,
-    pub(crate) is_permanent: bool,
-}
-
-impl Failure {
-    pub(crate) fn new(text: &str) -> Self {
-        Self {
-            text: text.chars().take(LONGEST_ERROR).collect(),
-            sqlstate: None,
-            is_permanent: false,
-        }
-    }
-
-    pub(crate) fn of(error: &HandlerError) -> Self {
-        let label = if error.is::<Elapsed>() {
-            "timeout: "
-        } else {
-            ""
-        };
-        Self::new(&format!("{label}{}", with_causes(error)))
-    }
-}
 
 /// What is left to do for a batch. The numbers are places in the batch.
 enum Step {
@@ -107,19 +25,9 @@ enum Step {
     Record(usize, Error),
 }
 
-/// Makes a handler for slices of one message from a handler for one message.
-pub(crate) fn one_by_one<'m, D: Driver, F>(
-    mut handler: F,
-) -> impl for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send
-where
-    F: for<'t> FnMut(D::Handle<'t>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
-{
-    move |handle, messages| handler(handle, messages[0])
-}
-
 /// A consumer with a connection and a handler.
 pub(crate) struct Run<'r, D: Driver, F> {
-    pub(crate) consumer: &'r Consumer,
+    pub(crate) consumer: &'r State,
     pub(crate) level: &'r dyn Level<D>,
     pub(crate) connection: &'r mut D,
     pub(crate) handler: F,
@@ -131,7 +39,7 @@ where
     F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
 {
     pub(crate) fn new(
-        consumer: &'r Consumer,
+        consumer: &'r State,
         level: &'r dyn Level<D>,
         connection: &'r mut D,
         handler: F,
@@ -260,10 +168,8 @@ where
     }
 
     async fn transaction(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
-        let (work, outcomes) = self
-            .consumer
-            .open(self.level, self.connection, part)
-            .await?;
+        let (work, outcomes) =
+            level::open(self.consumer, self.level, self.connection, part).await?;
         let taken: Vec<_> = part
             .iter()
             .zip(&outcomes)
@@ -285,9 +191,7 @@ where
         delivery: &Delivery<'_, 'm>,
         error: Error,
     ) -> Result<Outcome, Error> {
-        self.consumer
-            .record(self.level, self.connection, delivery, error)
-            .await
+        level::record(self.consumer, self.level, self.connection, delivery, error).await
     }
 }
 
@@ -329,128 +233,4 @@ fn is_deadlock(error: &Error) -> bool {
 fn halves(part: &[usize]) -> [Step; 2] {
     let (left, right) = part.split_at(part.len() / 2);
     [left, right].map(|half| Step::Attempt(half.to_vec()))
-}
-
-fn as_ascii(text: &str) -> String {
-    let escape = |it: char| {
-        if it.is_ascii() {
-            it.to_string()
-        } else {
-            it.escape_unicode().to_string()
-        }
-    };
-    text.chars().map(escape).collect()
-}
-
-impl Consumer {
-    /// Opens a transaction and asks the inbox about each message.
-    pub(crate) async fn open<'c, D: Driver>(
-        &self,
-        level: &dyn Level<D>,
-        connection: &'c mut D,
-        batch: &[&Delivery<'_, '_>],
-    ) -> Result<(Work<'c, D>, Vec<Outcome>), Error> {
-        let mut work = Work::begin(connection).await?;
-        let mut outcomes = Vec::with_capacity(batch.len());
-        for part in batch.chunks(BATCH_LIMIT) {
-            outcomes.extend(level.decide(self, &mut work, part).await?);
-        }
-        Ok((work, outcomes))
-    }
-
-    /// Records why a message was not processed. Returns an outcome if it is not going to be retried.
-    pub(crate) async fn record<D: Driver>(
-        &self,
-        level: &dyn Level<D>,
-        connection: &mut D,
-        delivery: &Delivery<'_, '_>,
-        error: Error,
-    ) -> Result<Outcome, Error> {
-        let (_, error) = error.split_name();
-        let sqlstate = error.sqlstate().map(str::to_owned);
-        let result = match error {
-            Error::Handler { source, .. } => {
-                let recorded = match Verdict::of(&source) {
-                    Some(&Verdict::Postponed(delay)) => level
-                        .postpone(self, connection, delivery, delay)
-                        .await
-                        .map(Some),
-                    verdict => {
-                        let is_permanent = verdict.is_some();
-                        let excuses_conflicts = !is_permanent && !self.counts_conflicts;
-                        let failure = Failure {
-                            is_permanent,
-                            sqlstate: sqlstate.clone().filter(|_| excuses_conflicts),
-                            ..Failure::of(&source)
-                        };
-                        self.record_failure(level, connection, delivery, failure)
-                            .await
-                    }
-                };
-                match recorded {
-                    Ok(Some(outcome)) => Ok(outcome),
-                    recorded => Err(Error::Handler {
-                        source,
-                        is_stored: recorded.is_ok(),
-                        record_error: recorded.err().map(Box::new),
-                    }),
-                }
-            }
-            error => level.set_aside(self, connection, delivery, error).await,
-        };
-        self.log(delivery, result.as_ref(), sqlstate.as_deref());
-        result
-    }
-
-    /// Lets the inbox count a failure, also if the database's encoding lacks a character of its text.
-    pub(crate) async fn record_failure<D: Driver>(
-        &self,
-        level: &dyn Level<D>,
-        connection: &mut D,
-        delivery: &Delivery<'_, '_>,
-        mut failure: Failure,
-    ) -> Result<Option<Outcome>, Error> {
-        match level
-            .record_failure(self, connection, delivery, &failure)
-            .await
-        {
-            Err(error) if error.sqlstate() == Some("22P05") => {
-                failure.text = as_ascii(&without_nul(&failure.text));
-                level
-                    .record_failure(self, connection, delivery, &failure)
-                    .await
-            }
-            result => result,
-        }
-    }
-
-    /// Logs the result for a message, and the SQLSTATE of the error that has led to it. Does not log
-    /// error texts, because they may quote the payload.
-    pub(crate) fn log(
-        &self,
-        delivery: &Delivery<'_, '_>,
-        result: Result<&Outcome, &Error>,
-        sqlstate: Option<&str>,
-    ) {
-        let (consumer, message_type, id) =
-            (&*self.name, &*delivery.message.message_type, &*delivery.id);
-        match result.map(|outcome| outcome.status) {
-            Ok(status @ (Status::Rejected | Status::DeadLetter)) => {
-                error!(consumer, message_type, id, ?status, sqlstate, "dead letter");
-            }
-            Ok(Status::Postponed) => info!(consumer, message_type, id, sqlstate, "postponed"),
-            Ok(status) => debug!(consumer, message_type, id, ?status, "done"),
-            Err(Error::Handler {
-                record_error: Some(error),
-                ..
-            }) => {
-                let sqlstate = error.sqlstate();
-                error!(consumer, message_type, id, sqlstate, "failure not recorded");
-            }
-            Err(error) => {
-                let (sqlstate, is_stored) = (error.sqlstate(), error.is_stored());
-                warn!(consumer, message_type, id, sqlstate, is_stored, "failed");
-            }
-        }
-    }
 }

@@ -1,88 +1,44 @@
 //! Processes stored messages on one connection.
 
-use tokio::time;
-
 use crate::{
-    consumer::Consumer,
-    driver::Connection,
+    driver::Driver,
     error::Error,
+    handler::HandlerFuture,
     inbox::protocol::Scope,
-    lost::leave_demoted,
+    lease::{Leased, give_back, poll},
     message::Message,
-    protocol::{BATCH_SIZE, Protocol, Swept},
-    run::{Handle, HandlerFuture, Run, one_by_one},
+    outcome::Swept,
+    run::Run,
 };
 
-impl Consumer {
-    /// Processes the stored messages of this consumer that are due, each in its own transaction:
-    /// released messages, retries, messages from [`put`](Self::put), and those of a crashed process
-    /// whose [`lease`](Self::lease) has expired.
-    ///
-    /// Call it regularly, for example every second. With the setting `sequential_inbox.notify`, you
-    /// can also `LISTEN sequential_inbox` and call it when a message has become ready. Messages that
-    /// other processes have are skipped.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. The remaining messages stay where they are.
-    pub async fn sweep<'m, C, P, F>(&self, connection: &mut C, handler: F) -> Result<Swept, Error>
-    where
-        C: Connection<P>,
-        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
-    {
-        let handler = one_by_one::<C::Driver, _>(handler);
-        let mut run = Run::new(self, &Protocol, connection.driver(), handler);
-        let result = run.sweep(1, Scope::All).await;
-        leave_demoted(connection, result.as_ref().err()).await;
-        result
-    }
+/// How many stored messages the handler of a batch gets at most.
+pub(crate) const BATCH_SIZE: usize = 100;
 
-    /// Does the same as [`sweep`](Self::sweep) with up to 100 messages in each transaction. The
-    /// handler is that of [`process_batch`](Self::process_batch).
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. The remaining messages stay where they are.
-    pub async fn sweep_batch<'m, C, P, F>(
-        &self,
-        connection: &mut C,
-        handler: F,
-    ) -> Result<Swept, Error>
-    where
-        C: Connection<P>,
-        F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
-    {
-        let mut run = Run::new(self, &Protocol, connection.driver(), handler);
-        let result = run.sweep(BATCH_SIZE, Scope::All).await;
-        leave_demoted(connection, result.as_ref().err()).await;
-        result
-    }
-
-    /// Calls [`sweep`](Self::sweep) at the [`poll_interval`](Self::poll_interval) until the token of
-    /// [`stop_with`](Self::stop_with) is cancelled. Run it in its own task.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. Call it again with a new connection.
-    pub async fn sweep_until_stopped<'m, C, P, F>(
-        &self,
-        connection: &mut C,
-        mut handler: F,
-    ) -> Result<Swept, Error>
-    where
-        C: Connection<P>,
-        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
-    {
-        let mut total = Swept::default();
-        while !self.stop.is_cancelled() {
-            let swept = self.sweep(connection, &mut handler).await?;
-            total.add(swept);
-            if !swept.more {
-                self.stop
-                    .run_until_cancelled(time::sleep(self.poll_interval))
-                    .await;
-            }
+/// Polls and processes batches of this size until a poll is empty. It never leases more than it
+/// processes at once.
+pub(crate) async fn sweep<'m, D, F>(
+    run: &mut Run<'_, D, F>,
+    size: usize,
+    scope: Scope<'_>,
+) -> Result<Swept, Error>
+where
+    D: Driver,
+    F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
+{
+    let mut swept = Swept::default();
+    let mut left = run.consumer.drain_limit;
+    while left > 0 && !run.consumer.stop.is_cancelled() {
+        let polled = poll(run.consumer, run.connection, size.min(left), scope).await?;
+        if polled.is_empty() || run.consumer.stop.is_cancelled() {
+            give_back(run.consumer, run.connection, &polled).await?;
+            break;
         }
-        Ok(total)
+        left = left.saturating_sub(polled.len());
+        let batch: Vec<_> = polled.iter().map(Leased::delivery).collect();
+        for result in run.batch(&batch).await {
+            swept.count(result)?;
+        }
     }
+    swept.more = left == 0;
+    Ok(swept)
 }

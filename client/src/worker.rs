@@ -16,103 +16,71 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{
-    consumer::Consumer,
     driver::{Connection, Driver},
     error::{Error, HandlerError},
+    failure::unrecorded,
+    handler::{Handle, HandlerFuture, one_by_one},
     inbox::protocol::Scope,
-    lost::{leave_demoted, unrecorded},
+    lease::{Leased, give_back, poll},
+    level::record,
+    lost::leave_demoted,
     message::Message,
-    outcome::Outcome,
-    protocol::{Leased, Protocol, Swept},
-    run::{Handle, HandlerFuture, Run, one_by_one},
+    outcome::{Outcome, Swept},
+    protocol::Protocol,
+    run::Run,
+    state::State,
 };
 
-impl Consumer {
-    /// Processes stored messages with up to `concurrency` handlers at once: different contexts in
-    /// parallel, and each context in order. When the token of [`stop_with`](Self::stop_with) is
-    /// cancelled, it finishes the handlers that are running, gives the other polled messages back,
-    /// and returns.
-    ///
-    /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
-    /// the pool needs more than `concurrency` connections if others share it. While the database is
-    /// down, the workers log a warning and try again. They close connections to a demoted primary.
-    ///
-    /// If a handler loses its connection, its failure is recorded on a new one. If there is none, the
-    /// message comes back after its [`lease`](Self::lease), and no other handler starts until it has
-    /// finished or has run for another lease.
-    ///
-    /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
-    ///
-    /// ```no_run
-    /// use sequential_inbox_client::{Consumer, Error};
-    ///
-    /// # async fn example(pool: deadpool_postgres::Pool) -> Result<(), Error> {
-    /// Consumer::new("orders")
-    ///     .work(|| pool.get(), 16, |transaction, message| {
-    ///         Box::pin(async {
-    ///             transaction.execute("INSERT INTO shipment VALUES ($1)", &[&message.id]).await?;
-    ///             Ok(())
-    ///         })
-    ///     })
-    ///     .await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// The configuration is wrong: for example, the inbox or a privilege is missing, or
-    /// `concurrency` is 0.
-    pub async fn work<'m, C, P, E, G, F>(
-        &self,
-        connect: impl Fn() -> G + Sync,
-        concurrency: usize,
-        handler: F,
-    ) -> Result<Swept, Error>
-    where
-        G: Future<Output = Result<C, E>>,
-        C: Connection<P>,
-        E: Into<HandlerError>,
-        F: for<'t> Fn(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
-    {
-        if concurrency == 0 {
-            return Err(Error::database("the concurrency must be at least 1"));
-        }
-        let team = Team::new(self);
-        let connect = || async { connect().await.map_err(Error::database) };
-        let worker = |_| async {
-            let mut swept = Swept::default();
-            let wake_up = || async {
-                team.sleep().await;
-                connect().await
-            };
-            while let Some(connection) = team.stop.run_until_cancelled(wake_up()).await {
-                let shift = async {
-                    let mut connection = connection?;
-                    let served = team.serve(connection.driver(), &handler, &mut swept).await;
-                    leave_demoted(&mut connection, served.as_ref().err()).await;
-                    // The pool may have room for no other.
-                    drop(connection);
-                    if let Some(interrupted) = served?
-                        && let Some(connection) = team.stop.run_until_cancelled(connect()).await
-                    {
-                        let mut connection = connection?;
-                        swept.count(team.record(connection.driver(), interrupted).await)?;
-                    }
-                    Ok(())
-                };
-                shift.await.or_else(|error| team.survive(error))?;
-            }
-            Ok(swept)
-        };
-        self.wake.notify_one();
-        let workers: FuturesUnordered<_> = (0..concurrency).map(worker).collect();
-        let mut total = Swept::default();
-        for result in workers.collect::<Vec<Result<Swept, Error>>>().await {
-            total.add(result?);
-        }
-        Ok(total)
+/// Runs the workers until they are stopped.
+pub(crate) async fn work<'m, C, P, E, G, F>(
+    consumer: &State,
+    connect: impl Fn() -> G + Sync,
+    concurrency: usize,
+    handler: F,
+) -> Result<Swept, Error>
+where
+    G: Future<Output = Result<C, E>>,
+    C: Connection<P>,
+    E: Into<HandlerError>,
+    F: for<'t> Fn(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
+{
+    if concurrency == 0 {
+        return Err(Error::database("the concurrency must be at least 1"));
     }
+    let team = Team::new(consumer);
+    let connect = || async { connect().await.map_err(Error::database) };
+    let worker = |_| async {
+        let mut swept = Swept::default();
+        let wake_up = || async {
+            team.sleep().await;
+            connect().await
+        };
+        while let Some(connection) = team.stop.run_until_cancelled(wake_up()).await {
+            let shift = async {
+                let mut connection = connection?;
+                let served = team.serve(connection.driver(), &handler, &mut swept).await;
+                leave_demoted(&mut connection, served.as_ref().err()).await;
+                // The pool may have room for no other.
+                drop(connection);
+                if let Some(interrupted) = served?
+                    && let Some(connection) = team.stop.run_until_cancelled(connect()).await
+                {
+                    let mut connection = connection?;
+                    swept.count(team.record(connection.driver(), interrupted).await)?;
+                }
+                Ok(())
+            };
+            shift.await.or_else(|error| team.survive(error))?;
+        }
+        Ok(swept)
+    };
+    consumer.wake.notify_one();
+    let workers: FuturesUnordered<_> = (0..concurrency).map(worker).collect();
+    let mut total = Swept::default();
+    for result in workers.collect::<Vec<Result<Swept, Error>>>().await {
+        total.add(result?);
+    }
+    Ok(total)
 }
 
 /// A message whose connection was lost, and the failure that is left to record.
@@ -120,7 +88,7 @@ struct Interrupted(Leased, HandlerError);
 
 /// The state that the workers share.
 struct Team<'c> {
-    consumer: &'c Consumer,
+    consumer: &'c State,
     /// Also cancelled by a wrong configuration.
     stop: CancellationToken,
     /// Only its holder wakes up, so an idle team polls once in each interval.
@@ -133,7 +101,7 @@ struct Team<'c> {
 }
 
 impl<'c> Team<'c> {
-    fn new(consumer: &'c Consumer) -> Self {
+    fn new(consumer: &'c State) -> Self {
         Self {
             consumer,
             stop: consumer.stop.child_token(),
@@ -177,7 +145,7 @@ impl<'c> Team<'c> {
             };
             if self.stop.is_cancelled() {
                 drop(shares);
-                self.consumer.give_back(run.connection, &[polled]).await?;
+                give_back(self.consumer, run.connection, &[polled]).await?;
                 return Ok(None);
             }
             let result = {
@@ -207,10 +175,7 @@ impl<'c> Team<'c> {
         Interrupted(polled, failure): Interrupted,
     ) -> Result<Outcome, Error> {
         let (delivery, error) = (polled.delivery(), Error::handler(failure));
-        let result = self
-            .consumer
-            .record(&Protocol, connection, &delivery, error)
-            .await;
+        let result = record(self.consumer, &Protocol, connection, &delivery, error).await;
         // The last poll was not empty.
         self.consumer.wake.notify_one();
         result
@@ -221,7 +186,7 @@ impl<'c> Team<'c> {
         connection: &mut D,
         hungry: usize,
     ) -> Result<VecDeque<Option<Leased>>, Error> {
-        let polled = self.consumer.poll(connection, hungry, Scope::Heads).await?;
+        let polled = poll(self.consumer, connection, hungry, Scope::Heads).await?;
         if !polled.is_empty() {
             // There may be work for another one, also after a short poll: that ends at 16 MiB.
             self.consumer.wake.notify_one();

@@ -16,7 +16,7 @@ use pgrx::prelude::*;
 use pgrx::shmem::AssertPGRXSharedMemory;
 use pgrx::{PgLwLock, pg_shmem_init};
 
-use crate::base::spi::raise;
+use crate::base::report::raise;
 pub use crate::counters::{Counter, Kind};
 use crate::counters::{NAME_BYTES, Table};
 use crate::settings::{is_preloaded, track};

@@ -7,10 +7,11 @@ use serde_json::{Value as Json, json};
 
 use super::call::{Call, Recorded, Retries, interval, number, read_json, read_stored, text};
 use crate::{
-    delivery::{Delivery, headers, identifier, without_nul},
+    delivery::Delivery,
     driver::{Row, Value},
     error::Error,
     message::{InstanceNumber, Message, RecordNumber},
+    text::{headers, identifier, without_nul},
 };
 
 /// Claims a message for a plain consumer. Returns `true` if the message is yours, and `false` if it

@@ -6,10 +6,11 @@ use serde::Deserialize;
 
 use super::call::{Call, Recorded, Retries, interval, read_json, read_stored, text};
 use crate::{
-    delivery::{BATCH_LIMIT, Delivery, without_nul},
+    delivery::{BATCH_LIMIT, Delivery},
     driver::{Row, Value},
     error::Error,
     message::{Message, PolledBy},
+    text::without_nul,
 };
 
 /// Returns the arguments for [`Delivery::scalars`].

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pgrx::prelude::*;
 
 use crate::base::call::Call;
-use crate::base::spi::{Db, Statement, raise};
+use crate::base::report::raise;
+use crate::base::spi::{Db, Statement};
 
 const CURSOR: &CStr = c"inbox_commit_guard";
 

@@ -4,6 +4,7 @@ pub mod call;
 pub mod insert;
 pub mod nowait;
 pub mod probe;
+pub mod report;
 mod session;
 pub mod shape;
 pub mod spi;

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use pgrx::pg_sys::{self, AttrNumber, Oid};
 use pgrx::{PgRelation, PgSqlErrorCode};
 
-use super::spi::{Db, keeps_snapshot, raise};
+use super::report::raise;
+use super::spi::{Db, keeps_snapshot};
 use super::tables::{BY_KEY, Claims, INSTANCES, Shape};
 use super::{Fast, UseSql, require};
 

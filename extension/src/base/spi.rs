@@ -11,11 +11,11 @@ use std::ffi::{CStr, CString, c_char};
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 
-use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::pg_sys::{self, BuiltinOid};
-use pgrx::{FromDatum, PgLogLevel, PgSqlErrorCode, function_name};
+use pgrx::{FromDatum, PgSqlErrorCode};
 
 use super::call::Call;
+use super::report::raise;
 use super::session::with_setting;
 use super::value::{SqlType, Value, raise_mismatch};
 
@@ -240,13 +240,4 @@ fn check(status: i32) {
 pub fn keeps_snapshot() -> bool {
     // SAFETY: reads the state of this backend.
     unsafe { pg_sys::XactIsoLevel >= pg_sys::XACT_REPEATABLE_READ as i32 }
-}
-
-/// Raises an error in Postgres.
-pub fn raise(code: PgSqlErrorCode, message: &str, detail: &str, hint: &str) -> ! {
-    ErrorReport::new(code, message.to_owned(), function_name!())
-        .set_detail(detail)
-        .set_hint(hint)
-        .report(PgLogLevel::ERROR);
-    unreachable!("an error report does not return")
 }

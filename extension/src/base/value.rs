@@ -4,7 +4,7 @@ use pgrx::pg_sys::{self, Datum, Oid};
 use pgrx::prelude::*;
 use pgrx::{PgSqlErrorCode, Uuid};
 
-use super::spi::raise;
+use super::report::raise;
 
 /// A Rust type that stands for a type of Postgres. A value that is read as this type may borrow from its row for `'row`.
 ///

@@ -1,0 +1,439 @@
+//! The methods of a consumer that use the database, or its workers.
+
+use std::slice;
+
+use tokio::time;
+
+use super::Consumer;
+use crate::{
+    drain::{drain, drain_contexts},
+    driver::Connection,
+    error::{Error, HandlerError},
+    failure::Failure,
+    handler::{Handle, HandlerFuture, one_by_one},
+    inbox::{self, protocol::Scope},
+    lease::take_next,
+    level::{open, record_failure},
+    lost::leave_demoted,
+    lower::{hand_out_next, level_of},
+    message::{InstanceNumber, Message},
+    outcome::{Begun, Outcome, Status, Swept, Work},
+    protocol::Protocol,
+    put::store_all,
+    run::Run,
+    state::Kind,
+    sweep::{BATCH_SIZE, sweep},
+    worker,
+};
+
+impl Consumer {
+    /// Processes a message: opens a transaction, takes the message, calls the handler
+    /// and commits.
+    ///
+    /// If this returns an outcome, acknowledge the message. If it returns an error, let the broker
+    /// redeliver the message, unless it [is stored](Error::is_stored).
+    ///
+    /// - After a serialization failure or a deadlock, the whole transaction runs again.
+    /// - If the handler returns an error, panics or takes too long, everything that it wrote is
+    ///   rolled back, and the inbox counts the failure. After the last permitted one, the message
+    ///   is a dead letter, and you get an outcome.
+    /// - You also get an outcome if the handler returns [`Message::failed_permanently`] or
+    ///   [`Message::postponed`].
+    /// - If the handler's connection is lost, you get an error. Repeat the message with this consumer
+    ///   and a new connection, and that call records the failure.
+    /// - A pool's connection that refuses to write (25006) is closed, so that the pool replaces it.
+    /// - With [`sequence`](Self::sequence), the handler also gets the messages that this one has
+    ///   released, each in its own transaction.
+    ///
+    /// The handler may borrow local variables, also in a spawned task:
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::{Consumer, Message};
+    ///
+    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let billing = Consumer::new("billing");
+    /// let message = Message::new("order.placed", "evt-7", b"{}");
+    /// let fee = 10;
+    /// billing
+    ///     .process(&mut client, &message, |transaction, message| {
+    ///         Box::pin(async {
+    ///             let sql = "INSERT INTO invoice (message_id, fee) VALUES ($1, $2)";
+    ///             transaction.execute(sql, &[&message.id, &fee]).await?;
+    ///             Ok(())
+    ///         })
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn process<'m, C, P, F>(
+        &self,
+        connection: &mut C,
+        message: &Message<'m>,
+        handler: F,
+    ) -> Result<Outcome, Error>
+    where
+        C: Connection<P>,
+        // The payload's lifetime also limits what the handler borrows. That lets the compiler see
+        // that the future of a borrowing handler can be sent to another thread.
+        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
+    {
+        let handler = one_by_one::<C::Driver, _>(handler);
+        let message = message.as_stored();
+        let mut run = Run::new(&self.0, level_of(&self.0), connection.driver(), handler);
+        let result = run.one(&run.level.delivery(&self.0, &message)).await;
+        if let Some(instance) = result.as_ref().ok().and_then(|it| it.released) {
+            drain(&mut run, instance).await;
+        }
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
+    }
+
+    /// Processes many messages in one transaction, for example all that a broker returned at once.
+    ///
+    /// The handler gets all messages that are new, in one slice. It is fastest if it writes them
+    /// with one statement. With tokio-postgres, it can also poll many statements together, so that
+    /// they are sent without waiting for each result.
+    ///
+    /// If the handler fails, everything is rolled back. A failure is only ever recorded for one
+    /// message: the one that the handler names with [`Message::failed`], or else the one that still
+    /// fails after the batch was halved repeatedly, left half first. The others are processed again.
+    /// A batch that deadlocks is halved at once. To avoid that, lock your rows in one order first.
+    /// If a batch loses its connection in the handler, its messages run one by one when you repeat it.
+    ///
+    /// Returns a result for each message, in the same order, as [`process`](Self::process) does.
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::{Consumer, Message};
+    ///
+    /// # async fn example(mut client: tokio_postgres::Client) {
+    /// let billing = Consumer::new("billing");
+    /// let messages = [Message::new("paid", "evt-7", b"{}"), Message::new("paid", "evt-8", b"{}")];
+    /// let results = billing
+    ///     .process_batch(&mut client, &messages, |transaction, messages| {
+    ///         Box::pin(async move {
+    ///             let ids: Vec<&str> = messages.iter().map(|message| &*message.id).collect();
+    ///             let sql = "INSERT INTO invoice (message_id) SELECT unnest($1::text[])";
+    ///             transaction.execute(sql, &[&ids]).await?;
+    ///             Ok(())
+    ///         })
+    ///     })
+    ///     .await;
+    /// # }
+    /// ```
+    pub async fn process_batch<'m, C, P, F>(
+        &self,
+        connection: &mut C,
+        messages: &[Message<'m>],
+        handler: F,
+    ) -> Vec<Result<Outcome, Error>>
+    where
+        C: Connection<P>,
+        F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
+    {
+        let messages: Vec<_> = messages.iter().map(Message::as_stored).collect();
+        let mut run = Run::new(&self.0, level_of(&self.0), connection.driver(), handler);
+        let batch: Vec<_> = messages
+            .iter()
+            .map(|it| run.level.delivery(&self.0, it))
+            .collect();
+        let results = run.batch(&batch).await;
+        drain_contexts(run, &batch, &results).await;
+        let mut errors = results.iter().filter_map(|it| it.as_ref().err());
+        leave_demoted(connection, errors.find(|it| it.is_read_only())).await;
+        results
+    }
+
+    /// Deduplicates a message and stores it for [`work`](Self::work) or [`sweep`](Self::sweep).
+    /// Returns `false` for a duplicate. Acknowledge the message in both cases.
+    ///
+    /// With arrival ordering, a context must have one feeder at a time.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. The message may have been stored, and it is safe to put it again.
+    pub async fn put<C, P>(&self, connection: &mut C, message: &Message<'_>) -> Result<bool, Error>
+    where
+        C: Connection<P>,
+    {
+        Ok(self.put_batch(connection, slice::from_ref(message)).await?[0])
+    }
+
+    /// Does the same as [`put`](Self::put) for many messages, with one statement. Returns a value
+    /// for each one, in the same order.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. Messages may have been stored, and it is safe to put the whole batch again.
+    pub async fn put_batch<C, P>(
+        &self,
+        connection: &mut C,
+        messages: &[Message<'_>],
+    ) -> Result<Vec<bool>, Error>
+    where
+        C: Connection<P>,
+    {
+        let result = store_all(&self.0, connection.driver(), messages).await;
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
+    }
+
+    /// Processes stored messages with up to `concurrency` handlers at once: different contexts in
+    /// parallel, and each context in order. When the token of [`stop_with`](Self::stop_with) is
+    /// cancelled, it finishes the handlers that are running, gives the other polled messages back,
+    /// and returns.
+    ///
+    /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
+    /// the pool needs more than `concurrency` connections if others share it. While the database is
+    /// down, the workers log a warning and try again. They close connections to a demoted primary.
+    ///
+    /// If a handler loses its connection, its failure is recorded on a new one. If there is none, the
+    /// message comes back after its [`lease`](Self::lease), and no other handler starts until it has
+    /// finished or has run for another lease.
+    ///
+    /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::{Consumer, Error};
+    ///
+    /// # async fn example(pool: deadpool_postgres::Pool) -> Result<(), Error> {
+    /// Consumer::new("orders")
+    ///     .work(|| pool.get(), 16, |transaction, message| {
+    ///         Box::pin(async {
+    ///             transaction.execute("INSERT INTO shipment VALUES ($1)", &[&message.id]).await?;
+    ///             Ok(())
+    ///         })
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The configuration is wrong: for example, the inbox or a privilege is missing, or
+    /// `concurrency` is 0.
+    pub async fn work<'m, C, P, E, G, F>(
+        &self,
+        connect: impl Fn() -> G + Sync,
+        concurrency: usize,
+        handler: F,
+    ) -> Result<Swept, Error>
+    where
+        G: Future<Output = Result<C, E>>,
+        C: Connection<P>,
+        E: Into<HandlerError>,
+        F: for<'t> Fn(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Sync,
+    {
+        worker::work(&self.0, connect, concurrency, handler).await
+    }
+
+    /// Processes the stored messages of this consumer that are due, each in its own transaction:
+    /// released messages, retries, messages from [`put`](Self::put), and those of a crashed process
+    /// whose [`lease`](Self::lease) has expired.
+    ///
+    /// Call it regularly, for example every second. With the setting `sequential_inbox.notify`, you
+    /// can also `LISTEN sequential_inbox` and call it when a message has become ready. Messages that
+    /// other processes have are skipped.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. The remaining messages stay where they are.
+    pub async fn sweep<'m, C, P, F>(&self, connection: &mut C, handler: F) -> Result<Swept, Error>
+    where
+        C: Connection<P>,
+        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
+    {
+        let handler = one_by_one::<C::Driver, _>(handler);
+        let mut run = Run::new(&self.0, &Protocol, connection.driver(), handler);
+        let result = sweep(&mut run, 1, Scope::All).await;
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
+    }
+
+    /// Does the same as [`sweep`](Self::sweep) with up to 100 messages in each transaction. The
+    /// handler is that of [`process_batch`](Self::process_batch).
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. The remaining messages stay where they are.
+    pub async fn sweep_batch<'m, C, P, F>(
+        &self,
+        connection: &mut C,
+        handler: F,
+    ) -> Result<Swept, Error>
+    where
+        C: Connection<P>,
+        F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
+    {
+        let mut run = Run::new(&self.0, &Protocol, connection.driver(), handler);
+        let result = sweep(&mut run, BATCH_SIZE, Scope::All).await;
+        leave_demoted(connection, result.as_ref().err()).await;
+        result
+    }
+
+    /// Calls [`sweep`](Self::sweep) at the [`poll_interval`](Self::poll_interval) until the token of
+    /// [`stop_with`](Self::stop_with) is cancelled. Run it in its own task.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. Call it again with a new connection.
+    pub async fn sweep_until_stopped<'m, C, P, F>(
+        &self,
+        connection: &mut C,
+        mut handler: F,
+    ) -> Result<Swept, Error>
+    where
+        C: Connection<P>,
+        F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
+    {
+        let mut total = Swept::default();
+        while !self.0.stop.is_cancelled() {
+            let swept = self.sweep(connection, &mut handler).await?;
+            total.add(swept);
+            if !swept.more {
+                self.0
+                    .stop
+                    .run_until_cancelled(time::sleep(self.0.poll_interval))
+                    .await;
+            }
+        }
+        Ok(total)
+    }
+
+    /// Opens a transaction and takes the message in it.
+    ///
+    /// Returns the open transaction if it is your turn to process the message. In all other cases
+    /// it has committed already, and you can acknowledge the message.
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::{Begun, Consumer, Message};
+    ///
+    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let billing = Consumer::new("billing");
+    /// let message = Message::new("order.placed", "evt-7", b"{}");
+    ///
+    /// if let Begun::Work(work) = billing.begin(&mut client, &message).await? {
+    ///     work.execute("UPDATE account SET balance = balance - 10", &[]).await?;
+    ///     work.commit().await?;
+    /// }
+    /// // Acknowledge the message here.
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// If your code fails, the transaction rolls back. Call [`fail`](Self::fail) then, or let the
+    /// broker deliver the message again.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. Do not acknowledge the message.
+    pub async fn begin<'c, C, P>(
+        &self,
+        connection: &'c mut C,
+        message: &Message<'_>,
+    ) -> Result<Begun<'c, C::Driver>, Error>
+    where
+        C: Connection<P>,
+    {
+        let level = level_of(&self.0);
+        let delivery = level.delivery(&self.0, message);
+        let (mut work, outcomes) = open(&self.0, level, connection.driver(), &[&delivery]).await?;
+        work.outcome = outcomes[0].clone();
+        Ok(match work.outcome.status {
+            Status::Processed => Begun::Work(work),
+            _ => Begun::Done(work.commit().await?),
+        })
+    }
+
+    /// Opens a transaction and takes the next stored message of this consumer: one that was
+    /// released, one that is due after a failure, or one that an operator retries. Returns `None`
+    /// if there is none.
+    ///
+    /// With an instance, only its messages are considered. Pass [`Outcome::released`] to process
+    /// what your message has released.
+    ///
+    /// ```no_run
+    /// use sequential_inbox_client::Consumer;
+    ///
+    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let orders = Consumer::new("orders");
+    /// while let Some((work, message)) = orders.next(&mut client, None).await? {
+    ///     work.execute("INSERT INTO shipment VALUES ($1)", &[&message.id]).await?;
+    ///     work.commit().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// If your code fails, call [`fail`](Self::fail). Otherwise the failure is not recorded.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn next<'c, C, P>(
+        &self,
+        connection: &'c mut C,
+        instance: Option<InstanceNumber>,
+    ) -> Result<Option<(Work<'c, C::Driver>, Message<'static>)>, Error>
+    where
+        C: Connection<P>,
+    {
+        if self.0.kind == Kind::Protocol && instance.is_none() {
+            take_next(&self.0, connection.driver()).await
+        } else {
+            hand_out_next(&self.0, connection.driver(), instance).await
+        }
+    }
+
+    /// Records that a message has failed, with its payload. Call it after the transaction has been
+    /// rolled back.
+    ///
+    /// Returns `None` if the message will be retried. If it is now a dead letter, or if somebody
+    /// else has processed it, returns the outcome, and you can acknowledge the message.
+    ///
+    /// ```no_run
+    /// # use sequential_inbox_client::{Consumer, Message};
+    /// # async fn example(mut client: tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (billing, message) = (Consumer::new("billing"), Message::new("a", "b", b"c"));
+    /// if billing.fail(&mut client, &message, "the bank is closed").await?.is_some() {
+    ///     // Acknowledge the message.
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. The failure is not recorded.
+    pub async fn fail<C, P>(
+        &self,
+        connection: &mut C,
+        message: &Message<'_>,
+        error: &str,
+    ) -> Result<Option<Outcome>, Error>
+    where
+        C: Connection<P>,
+    {
+        let level = level_of(&self.0);
+        let (delivery, failure) = (level.delivery(&self.0, message), Failure::new(error));
+        record_failure(&self.0, level, connection.driver(), &delivery, failure).await
+    }
+
+    /// Does the same as [`inbox::install`] in the schema of [`in_schema`](Self::in_schema),
+    /// which it creates if necessary.
+    ///
+    /// # Errors
+    ///
+    /// The role must own the schema's tables or be allowed to create them.
+    pub async fn install<C, P>(&self, connection: &mut C) -> Result<(), Error>
+    where
+        C: Connection<P>,
+    {
+        inbox::install_in(connection.driver(), self.0.schema.as_deref()).await
+    }
+}
