@@ -37,9 +37,9 @@ const STATE: &str = "SELECT coalesce(string_agg(line, E'\\n' ORDER BY line), '')
 const CALLS_OF_SQL: &str = "SELECT coalesce(sum(calls), 0)::bigint FROM pg_stat_xact_user_functions WHERE funcname = '_inbox_take_message'";
 
 fn with_extension(set_up: &str) -> (Database, Session) {
-    let database = Database::bare();
+    let database = Database::after("CREATE EXTENSION sequential_inbox");
     let mut session = Session::new(&database);
-    session.run("CREATE EXTENSION sequential_inbox; SET track_functions = 'pl'");
+    session.run("SET track_functions = 'pl'");
     session.run(set_up);
     (database, session)
 }

@@ -1,14 +1,7 @@
-//! Runs a test with the extension and with `inbox.sql`. If the variable `GENERAL_PATH` is set, it only runs with `inbox.sql`,
-//! whose ordinary path is turned off.
+//! Runs a test with the extension and with `inbox.sql`. Two variables leave out the extension: `INBOX_SQL` names the file
+//! to install, and `GENERAL_PATH` turns its ordinary path off.
 
-use std::{
-    env,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU32, Ordering},
-    },
-    thread,
-};
+use std::{env, fs, sync::LazyLock, thread};
 
 use inbox_test_support::{Database, releases::INBOX_SQL};
 use throwaway_cluster::Cluster;
@@ -29,7 +22,7 @@ fn tests_general_path() -> bool {
 /// Runs a test for each edition, in a thread whose name a failure shows.
 pub fn in_both_editions(test: impl Fn(Edition) + Sync) {
     let name = thread::current().name().unwrap_or_default().to_owned();
-    let editions = match tests_general_path() {
+    let editions = match tests_general_path() || env::var_os("INBOX_SQL").is_some() {
         true => &[Edition::InboxSql][..],
         false => &EDITIONS,
     };
@@ -45,44 +38,27 @@ pub fn in_both_editions(test: impl Fn(Edition) + Sync) {
 }
 
 impl Edition {
-    pub fn template(self) -> &'static str {
-        match self {
-            Self::Extension => "with_extension",
-            Self::InboxSql => "with_inbox_sql",
-        }
-    }
-
     pub fn installation(self) -> &'static str {
+        static FILE: LazyLock<String> = LazyLock::new(|| match env::var_os("INBOX_SQL") {
+            Some(file) => fs::read_to_string(file).expect("INBOX_SQL names a readable file"),
+            None => INBOX_SQL.to_owned(),
+        });
         match self {
             Self::Extension => "CREATE EXTENSION sequential_inbox",
-            Self::InboxSql => INBOX_SQL,
+            Self::InboxSql => &FILE,
         }
     }
 
     /// Creates a database with this edition, and with the table `ledger` of [`Database`].
     pub fn database(self, cluster: &Cluster) -> Database {
-        static NUMBER: AtomicU32 = AtomicU32::new(1);
-        self.create_template(cluster);
-        let name = format!("edition_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-        let create = format!("CREATE DATABASE {name} TEMPLATE {}", self.template());
-        cluster.sql("postgres", &create).unwrap();
-        Database::named(cluster, &name)
-    }
-
-    /// Does nothing if the server has it.
-    fn create_template(self, cluster: &Cluster) {
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let name = self.template();
-        let exists = format!("SELECT EXISTS (SELECT FROM pg_database WHERE datname = '{name}')");
-        if !Database::named(cluster, "postgres").value::<bool>(&exists) {
-            cluster.createdb(name).unwrap();
-            let template = Database::named(cluster, name);
-            template.execute(self.installation());
-            if tests_general_path() {
-                template.execute(include_str!("../support/general_path.sql"));
-            }
-            template.execute("CREATE TABLE ledger (entry text)");
-        }
+        let turn_off = match tests_general_path() {
+            true => include_str!("../support/general_path.sql"),
+            false => "",
+        };
+        let install = self.installation();
+        Database::after_on(
+            cluster,
+            &format!("{install}; {turn_off}; CREATE TABLE ledger (entry text)"),
+        )
     }
 }

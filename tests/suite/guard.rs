@@ -19,13 +19,9 @@ const DONE: &str = "SELECT inbox.inbox_done()";
 const FAIL: &str = "SELECT inbox.inbox_record_failure('billing', 'm0', NULL, 'p', 'broken')";
 
 fn installed(install: &str) -> Session {
-    let database = Database::bare();
-    let mut session = Session::new(&database);
-    session.run("CREATE SCHEMA inbox; SET search_path = inbox");
-    session.run(install);
-    session.run(&format!(
-        "RESET search_path; BEGIN; {DUPLICATE}; {DONE}; COMMIT"
-    ));
+    let install = format!("CREATE SCHEMA inbox; SET search_path = inbox; {install}");
+    let mut session = Session::new(&Database::after(&install));
+    session.run(&format!("BEGIN; {DUPLICATE}; {DONE}; COMMIT"));
     session
 }
 

@@ -47,8 +47,7 @@ fn each_script() -> [Session; 5] {
         "VERSION '0.3.0'",
     ]
     .map(|version| {
-        let database = Database::bare();
-        database.execute(&format!("CREATE EXTENSION sequential_inbox {version}"));
+        let database = Database::after(&format!("CREATE EXTENSION sequential_inbox {version}"));
         warm(&database)
     })
 }
@@ -322,8 +321,7 @@ fn unchanged_tables_need_no_fallback() {
         "VERSION '0.6.0'",
         "VERSION '0.1.0'; ALTER EXTENSION sequential_inbox UPDATE",
     ] {
-        let database = Database::bare();
-        database.execute(&format!("CREATE EXTENSION sequential_inbox {install}"));
+        let database = Database::after(&format!("CREATE EXTENSION sequential_inbox {install}"));
         let mut session = warm(&database);
         session.run("SELECT inbox_declare_sequence('line', ordering => 'arrival'); SET track_functions = 'pl'");
         session.run("BEGIN; SELECT deliver('new'), inbox_receive('line', 'm', 'c')");

@@ -11,6 +11,7 @@ pub mod pgbouncer;
 pub mod releases;
 pub mod retention;
 pub mod servers;
+mod templates;
 
 use std::{
     env, fs,

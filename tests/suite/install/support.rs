@@ -38,16 +38,20 @@ pub(crate) fn released_files(upgrade: &'static str) -> impl Iterator<Item = Rele
     })
 }
 
-/// Returns an empty database on a server that has the roles of these tests.
-pub(crate) fn empty() -> Database {
+fn create_roles() {
     static CREATED: Once = Once::new();
-    let database = Database::bare();
     CREATED.call_once(|| {
         for role in ROLES.split(' ') {
-            database.execute(&format!("CREATE ROLE {role} LOGIN"));
+            let create = format!("CREATE ROLE {role} LOGIN");
+            cluster().sql("postgres", &create).unwrap();
         }
     });
-    database
+}
+
+/// Returns an empty database on a server that has the roles of these tests.
+pub(crate) fn empty() -> Database {
+    create_roles();
+    Database::bare()
 }
 
 /// Puts the schema `inbox` into the search path of new sessions.
@@ -58,11 +62,13 @@ pub(crate) fn select_schema(database: &Database) {
     ));
 }
 
-/// Runs statements in the schema `inbox` of a new database.
+/// Returns a new database in whose schema `inbox` these statements have run.
 pub(crate) fn installed(sql: &str) -> Database {
-    let database = empty();
+    create_roles();
+    let database = Database::after(&format!(
+        "CREATE SCHEMA inbox; SET search_path = inbox; {sql}"
+    ));
     select_schema(&database);
-    database.execute(&format!("CREATE SCHEMA inbox; {sql}"));
     database
 }
 

@@ -20,12 +20,11 @@ use crate::stored::session::{Session, server};
 
 /// Opens a session in a new database with version 0.6.0.
 fn old_inbox(edition: Edition) -> Session {
-    let mut session = Session::new(&Database::bare_on(server()));
-    session.run(match edition {
+    let install = match edition {
         Edition::Extension => "CREATE EXTENSION sequential_inbox VERSION '0.6.0'",
         Edition::InboxSql => RELEASED_INBOX_SQL[3],
-    });
-    session
+    };
+    Session::new(&Database::after_on(server(), install))
 }
 
 /// Returns the statement that upgrades an inbox.

@@ -248,7 +248,7 @@ fn a_late_failure_does_not_undo_a_stored_retry_that_succeeded() {
 #[test]
 fn a_latin1_database_records_a_failure_once_its_text_is_escaped() {
     in_both_editions(|edition| {
-        let name = format!("latin1_{}", edition.template());
+        let name = format!("latin1_{edition:?}").to_lowercase();
         let create =
             format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'");
         server().sql("postgres", &create).unwrap();
