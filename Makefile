@@ -16,7 +16,7 @@ SHELL := bash
 with_postgres := . scripts/lib/common.sh && load_setup &&
 
 .DEFAULT_GOAL := help
-.PHONY: help setup install uninstall all demo console check test test-all test-python test-node test-spring test-console
+.PHONY: help setup install uninstall all demo console quick check test test-all test-python test-node test-spring test-console
 .PHONY: test-services test-tools fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
 .PHONY: release check-release package check-package dist check-dist check-publish sbom deny
@@ -39,6 +39,9 @@ demo: install ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.js
 
 console: setup ## see what is stuck: the operators' web page, with an example
 	@scripts/console.sh
+
+quick: setup inbox.sql ## test the rules in inbox.sql, without the extension; takes a few minutes
+	@scripts/test.sh quick
 
 check: setup ## test the inbox and the Rust client; needs only Rust and PostgreSQL
 	@scripts/test.sh inbox
@@ -80,8 +83,10 @@ examples: install ## run every example through the conformance suite
 conformance: install ## run your own client through it (DRIVER=command TRAITS="…")
 	@$(with_postgres) cargo test "$${other_crates[@]}" --test conformance -- rust_or_yours
 
+# An unchanged file keeps its date, or cargo would compile the crates that include it again.
 inbox.sql: ## make client/inbox.sql from sql/
-	@script=$$(scripts/assemble.sh sql/standalone/installer.sql) && printf '%s\n' "$$script" >client/inbox.sql
+	@script=$$(scripts/assemble.sh sql/standalone/installer.sql) && \
+		{ cmp -s - client/inbox.sql <<<"$$script" || printf '%s\n' "$$script" >client/inbox.sql; }
 
 docs: ## build the documentation as a book
 	@scripts/docs.sh

@@ -17,4 +17,4 @@ scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 scripts/sdk/spring.sh build >/dev/null
 build_java
-exec cargo test "${other_crates[@]}" --test conformance -- "$@"
+RUST_TEST_THREADS=$conformance_threads exec cargo test "${other_crates[@]}" --test conformance -- "$@"

@@ -2,7 +2,7 @@
 # Runs checks and tests against the Postgres that `make setup` found, with the release library.
 #
 #     scripts/test.sh          everything
-#     scripts/test.sh PART     inbox, python, node, spring, console, services or tools
+#     scripts/test.sh PART     quick, inbox, python, node, spring, console, services or tools
 #
 # Each part installs what it needs. The script goes on after a failure, and its last line counts all tests.
 
@@ -17,6 +17,13 @@ console_crates=(sequential-inbox-console)
 service_crates=(kafka-consumer rabbitmq-consumer inbox-chaos sequential-inbox-bench)
 tool_tests=(install::tools:: through_pgbouncer)
 
+# Cargo runs one test program after the other. These two groups take longest, so they run beside the other crates.
+suite_crate=sequential-inbox-tests
+waiting_crates='kafka-consumer|rabbitmq-consumer|inbox-chaos'
+
+# `make quick` leaves out these SQL tests, which take as long as all others together.
+slow_sql_tests=(packing plans)
+
 # The modules of tests/suite that are about the rules for messages, and not about their cost.
 rule_tests=(faults:: order:: streams:: stored::collations:: stored::ended:: stored::loss:: stored::retried::)
 
@@ -26,14 +33,19 @@ python_cases=(psycopg:: asyncio:: django:: sqlalchemy:: sqlalchemy_sync:: a_psyc
 node_cases=(typescript)
 spring_cases=(spring)
 
-# prepare CARGO_OPTION…: installs the extension, and compiles these crates. Later commands select the same ones, because
-# another selection would have other features, and be compiled again.
-prepare() {
+# Later commands select the same crates, because another selection would have other features, and be compiled again.
+select_crates() {
     export CRATES="$*"
     other_crates=("$@" --all-features)
+}
+
+# prepare CARGO_OPTION…: installs the extension, compiles these crates, and waits for all else that is being prepared.
+prepare() {
+    select_crates "$@"
     in_background installation run "installation" scripts/install-extension.sh release
     run "compiling the tests" cargo test "${other_crates[@]}" --no-run
-    wait_for_background
+    export PROGRAMS_BUILT=yes
+    wait_for_background --except pgrx
 }
 
 prepare_inbox_crates() {
@@ -41,40 +53,32 @@ prepare_inbox_crates() {
     prepare --workspace "${excluded[@]/#/--exclude=}"
 }
 
-rust_tests() { suite "Rust tests" cargo test "${other_crates[@]}" --no-fail-fast "$@"; }
+# rust_tests NAME PATTERN OPTION…: runs the tests of the crates whose names match.
+rust_tests() {
+    suite "$1" cargo test "${other_crates[@]}" --no-fail-fast \
+        --config="target.'cfg(unix)'.runner = ['$root/scripts/lib/test-if-crate.sh', '$2']" "${@:3}"
+}
 
 conformance() {
-    EXAMPLES_BUILD=$target/examples suite "conformance" cargo test "${other_crates[@]}" --test conformance -- "$@"
+    EXAMPLES_BUILD=$target/examples RUST_TEST_THREADS=$conformance_threads \
+        suite "conformance" cargo test "${other_crates[@]}" --test conformance -- "$@"
 }
 
-# `cargo pgrx test` needs the cargo-pgrx of the same version as the library.
-install_cargo_pgrx() {
-    wanted=$(sed -n 's/^pgrx *= *"=\([0-9.]*\)".*/\1/p' Cargo.toml)
-    [ "$(cargo pgrx --version 2>/dev/null)" != "cargo-pgrx $wanted" ] || return 0
-    # The default features are only for downloading Postgres. In a folder of its own, it does not hold up other builds.
-    env -u RUSTC_WORKSPACE_WRAPPER CARGO_PROFILE_DEV_DEBUG=false nice cargo install --locked --debug --no-default-features \
-        cargo-pgrx --version "=$wanted" --root "$target/tools" --target-dir "$target/cargo-pgrx"
-}
-
-pgrx_test() (
-    mkdir -p "$PGRX_HOME"
-    grep -qsxF "$feature = \"$PG_CONFIG\"" "$PGRX_HOME/config.toml" || cargo pgrx init --no-run "--$feature=$PG_CONFIG"
-    data=$(mktemp -d /var/tmp/pgrx-XXXXXX)
-    trap 'rm -rf "$data"' EXIT
-    arguments=(--pgdata "$data")
-    if am_root; then
-        chown postgres "$data"
-        arguments+=(--runas postgres)
-    elif [ "$install_with_sudo" = yes ]; then
-        arguments+=(--runas "$(id -un)")
-    fi
-    USER=$(id -un) cargo pgrx test "$feature" "${arguments[@]}"
-)
-
-# It installs a library with its tests in it, so it runs last, and the release library is installed again.
+# No other step waits for this one, so its compiler mostly gets the time that they leave.
 check_with_pgrx() {
-    suite "cargo pgrx test" pgrx_test
-    run "installation" scripts/install-extension.sh release
+    run "compiling for cargo pgrx test" nice -n 5 scripts/check/pgrx.sh build
+    suite "cargo pgrx test" scripts/check/pgrx.sh test
+}
+
+check_quickly() {
+    export INBOX_SQL=$root/client/inbox.sql
+    select_crates --package={"$suite_crate",inbox-fuzz,throwaway-cluster}
+    run "compiling the programs" build_programs throwaway-cluster inbox-fuzz
+    export PROGRAMS_BUILT=yes
+    in_background rules rust_tests "Rust tests of the rules" "$suite_crate" --test suite -- "${rule_tests[@]}"
+    suite "SQL tests of inbox.sql" scripts/regress.sh regress "${slow_sql_tests[@]/#/--skip=}"
+    suite "isolation tests of inbox.sql" scripts/regress.sh isolation
+    run "fuzzer" "$target/debug/inbox-fuzz" --seconds=5 --install="$INBOX_SQL"
 }
 
 check_sql() {
@@ -100,19 +104,25 @@ check_general_path() {
     cat client/inbox.sql tests/support/general_path.sql >"$general"
     INBOX_SQL=$general suite "SQL tests of the general path" scripts/regress.sh regress
     INBOX_SQL=$general suite "isolation tests of the general path" scripts/regress.sh isolation
-    GENERAL_PATH=1 suite "Rust tests of the general path" \
-        cargo test "${other_crates[@]}" --test suite -- "${rule_tests[@]}"
+    GENERAL_PATH=1 rust_tests "Rust tests of the general path" "$suite_crate" --test suite -- "${rule_tests[@]}"
 }
 
-# check_package NAME: one of sdk/.
-check_package() {
+# prepare_package NAME: one of sdk/. Its lints install tools that its tests should not see half installed.
+prepare_package() {
     run "building sdk/$1" "scripts/sdk/$1.sh" build
     run "lints of sdk/$1" "scripts/sdk/$1.sh" lint
-    suite "sdk/$1" "scripts/sdk/$1.sh" test
 }
 
+test_packages() {
+    local name
+    for name; do
+        suite "sdk/$name" "scripts/sdk/$name.sh" test
+    done
+}
+
+lint_scripts() { run "lints of scripts and examples" scripts/lint.sh scripts; }
+
 check_with_tools() {
-    run "lints of scripts and examples" scripts/lint.sh scripts
     suite "programs for older versions" scripts/check/programs.sh
     run "programs in the manual" scripts/check/docs-programs.sh
     run "alerts and exporters" scripts/check/monitoring.sh
@@ -125,76 +135,65 @@ check_with_tools() {
 
 set_up_brokers() { run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh; }
 set_up_browser() { run "Chromium and nginx" scripts/setup/browser.sh; }
-
-set_up_everything() {
-    set_up_brokers
-    set_up_browser
-    run "Kafka" scripts/setup/kafka.sh
-    run "migration tools" scripts/setup/migration-tools.sh
-}
-
-check_other_languages() {
-    check_package python
-    check_package node
-    check_package spring
-    suite "conformance" scripts/examples.sh
-}
-
-check_sql_and_tools() {
-    check_sql
-    check_with_tools
-}
+set_up_kafka() { run "Kafka" scripts/setup/kafka.sh; }
+set_up_migration_tools() { run "migration tools" scripts/setup/migration-tools.sh; }
 
 # Clippy compiles the crates, and a lint makes them fail. `cargo clippy` would compile all dependencies a second time.
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 
 case ${1:-all} in
+quick) check_quickly ;;
 inbox)
     prepare_inbox_crates
     in_background sql check_sql
-    rust_tests -- "${tool_tests[@]/#/--skip=}"
-    conformance "${inbox_cases[@]}"
+    in_background clients conformance "${inbox_cases[@]}" \
+        --then rust_tests "other Rust tests" "!($suite_crate)" -- "${tool_tests[@]/#/--skip=}"
+    rust_tests "Rust tests of the inbox" "$suite_crate" --tests -- "${tool_tests[@]/#/--skip=}"
     ;;
 python | node | spring)
+    in_background package prepare_package "$1"
     prepare --package=inbox-conformance --package=throwaway-cluster
-    check_package "$1"
+    in_background package test_packages "$1"
     cases="$1_cases[@]"
     conformance "${!cases}"
     ;;
 console)
     in_background setup set_up_browser
     prepare "${console_crates[@]/#/--package=}"
-    rust_tests
+    rust_tests "Rust tests" '*'
     ;;
 services)
     in_background setup set_up_brokers
     prepare "${service_crates[@]/#/--package=}" --package=inbox-conformance
-    rust_tests
+    rust_tests "Rust tests" '*'
     others=("${inbox_cases[@]}" "${python_cases[@]}" "${node_cases[@]}" "${spring_cases[@]}")
     suite "conformance" scripts/examples.sh "${others[@]/#/--skip=}"
     ;;
 tools)
-    in_background setup set_up_brokers
+    in_background pgrx check_with_pgrx
+    in_background setup set_up_brokers --then lint_scripts
     prepare_inbox_crates
-    in_background cargo-pgrx run "cargo-pgrx" install_cargo_pgrx
-    rust_tests -- "${tool_tests[@]}"
+    rust_tests "Rust tests" '*' -- "${tool_tests[@]}"
     check_with_tools
-    wait_for_background
-    check_with_pgrx
     ;;
 all)
-    in_background setup set_up_everything
+    # Steps that share a folder run in turn: Python's environment, oxlint, and Maven's repository.
+    in_background pgrx check_with_pgrx
+    in_background setup set_up_brokers --then set_up_browser
+    in_background python prepare_package python --then set_up_migration_tools
+    in_background node prepare_package node --then lint_scripts
+    in_background spring prepare_package spring --then set_up_kafka
     prepare --workspace --exclude="$extension"
-    # All of them wait often, so they run at the same time.
-    in_background cargo-pgrx run "cargo-pgrx" install_cargo_pgrx
-    in_background sql check_sql_and_tools
-    in_background languages check_other_languages
-    in_background chaos suite "chaos and fuzzer" cargo test "${other_crates[@]}" --no-fail-fast --test chaos --test fuzz
-    rust_tests --exclude=inbox-chaos --exclude=inbox-fuzz
-    wait_for_background
-    check_with_pgrx
+
+    # Many tests wait often, so five groups run at once. More would slow each test down, towards its timeouts.
+    in_background sql check_sql --then check_with_tools
+    in_background packages test_packages spring python node
+    in_background services rust_tests "Rust tests of the services" "@($waiting_crates)" --tests
+    in_background clients suite "conformance" scripts/examples.sh \
+        --then rust_tests "other Rust tests" "!($suite_crate|$waiting_crates)"
+    rust_tests "Rust tests of the inbox" "$suite_crate" --tests
     ;;
-*) fail "expected inbox, python, node, spring, console, services or tools, not '$1'" ;;
+*) fail "expected quick, inbox, python, node, spring, console, services or tools, not '$1'" ;;
 esac
 wait_for_background
 summarize

@@ -55,7 +55,10 @@ feature=pg$PG
 extension_crate=(--package "$extension" --no-default-features --features "$feature")
 read -ra other_crates <<<"${CRATES:---workspace --exclude=$extension} --all-features"
 
-# cargo-pgrx keeps its settings here, and not in ~/.pgrx.
+# The conformance tests mostly wait: six at once take hardly longer than one.
+conformance_threads=${RUST_TEST_THREADS:-6}
+
+# The build of pgrx must not depend on the settings in ~/.pgrx.
 export PGRX_HOME=$target/pgrx/$feature
 
 # cargo-pgrx would pass a linker flag to all crates, and cargo would compile them again. build.rs passes the flag to the

@@ -18,6 +18,10 @@ install_packages() (
         sudo_works || exit 1
         sudo=(sudo -n)
     fi
+    # scripts/test.sh runs several steps at once, and `apt-get update` does not wait for its own lock.
+    mkdir -p "$target"
+    exec 9>"$target/apt.lock"
+    flock 9
     heading "installing $*"
     if [ ! -e "$service_policy" ]; then
         trap '${sudo[@]+"${sudo[@]}"} rm -f "$service_policy"' EXIT

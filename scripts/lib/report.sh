@@ -22,6 +22,7 @@ run() {
     say "$ok $bad" >>"$logs/counts"
     [ "$bad" = 0 ] || { say "FAILED: $name" && tail -n 20 "$log" | sed 's/^/    /'; } >>"$logs/problems"
     say "$name: $((SECONDS - start)) s"
+    printf '%5d to %5d s  %s\n' "$start" "$SECONDS" "$name" >>"$logs/times"
 }
 
 # suite NAME COMMAND…: the same, but it must run a test.
@@ -30,21 +31,45 @@ suite() { must_test=yes run "$@"; }
 # Ctrl-C does not reach commands in the background.
 trap 'kill 0' INT
 
-# in_background NAME COMMAND…: keeps the command's output until `wait_for_background`.
-in_background() { "${@:2}" &>"$logs/$1.txt" & }
+# The process id of each NAME.
+declare -A background=()
 
-wait_for_background() {
-    local output
-    wait
-    for output in "$logs"/*.txt; do
-        [ ! -f "$output" ] || { cat "$output" && rm "$output"; }
+# in_background NAME COMMAND… [--then COMMAND…]…: runs them in turn, and keeps their output until `wait_for_background`.
+in_background() {
+    in_turn "${@:2}" &>"$logs/$1.txt" &
+    background[$1]=$!
+}
+
+in_turn() {
+    local word command=()
+    for word in "$@" --then; do
+        if [ "$word" = --then ]; then
+            "${command[@]}"
+            command=()
+        else
+            command+=("$word")
+        fi
     done
 }
 
-# Prints the failures again, and counts all tests. Fails if one of them has.
+# wait_for_background [--except NAME]: `run` never fails, so a failure here means that some steps have not run.
+wait_for_background() {
+    local name status
+    for name in "${!background[@]}"; do
+        [ "$*" != "--except $name" ] || continue
+        status=0
+        wait "${background[$name]}" || status=$?
+        unset "background[$name]"
+        cat "$logs/$name.txt"
+        [ "$status" = 0 ] || run "the remaining steps of $name" false
+    done
+}
+
+# Prints when each step ran and the failures again, and counts all tests. Fails if one of them has.
 summarize() {
     local passed failed
     heading "Postgres $PG, after $SECONDS s"
+    sort --numeric-sort "$logs/times"
     cat "$logs/problems" 2>/dev/null || true
     grep -hs '^skipped: ' "$logs"/*.log | sort -u || true
     read -r passed failed < <(awk '{ ok += $1; bad += $2 } END { print ok, bad }' "$logs/counts")

@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Runs `cargo pgrx test`. That installs a library with the tests in it, so it gets a copy of the Postgres installation,
+# and other tests can use the release library at the same time.
+#
+#     scripts/check/pgrx.sh build    compiles cargo-pgrx and the tests, which takes some minutes
+#     scripts/check/pgrx.sh test     runs them
+
+# shellcheck source=scripts/lib/common.sh
+. "$(dirname "$0")/../lib/common.sh"
+load_setup
+
+# The path stays the same, or pgrx would generate its bindings again.
+copy=$open_dir/pgrx-$feature
+
+# Postgres finds its folders relative to its programs, so the copy keeps their paths.
+copy_postgres() {
+    local option folder
+    if [ -f "$copy/complete" ] && cmp -s "$pg_bindir/postgres" "$copy$pg_bindir/postgres"; then return; fi
+    rm -rf "$copy"
+    for option in --bindir --pkglibdir --sharedir --includedir-server; do
+        folder=$("$PG_CONFIG" "$option")
+        mkdir -p "$copy$folder"
+        cp --recursive --preserve=timestamps "$folder/." "$copy$folder"
+    done
+    chmod a+rx "$open_dir"
+    chmod -R a+rX "$copy"
+    touch "$copy/complete"
+}
+
+use_the_copy() {
+    local option
+    export PG_CONFIG=$copy$pg_bindir/pg_config PGRX_PG_CONFIG_PATH=$copy$pg_bindir/pg_config
+    for option in --pkglibdir --sharedir; do
+        [[ $("$PG_CONFIG" "$option") == "$(realpath "$copy")"/* ]] || fail "$PG_CONFIG $option is outside the copy"
+    done
+}
+
+# It must have the version of the library. Its default features are only for downloading Postgres.
+install_cargo_pgrx() {
+    local wanted
+    wanted=$(sed -n 's/^pgrx *= *"=\([0-9.]*\)".*/\1/p' Cargo.toml)
+    [ "$(cargo pgrx --version 2>/dev/null)" != "cargo-pgrx $wanted" ] || return 0
+    env -u RUSTC_WORKSPACE_WRAPPER CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --no-default-features \
+        cargo-pgrx --version "=$wanted" --root "$target/tools" --target-dir "$CARGO_TARGET_DIR"
+}
+
+# pgrx generates its bindings again when this file changes. So it is written first, and where no other build looks.
+write_settings() {
+    export PGRX_HOME=$CARGO_TARGET_DIR/home-$feature
+    mkdir -p "$PGRX_HOME"
+    grep -qsxF "$feature = \"$PG_CONFIG\"" "$PGRX_HOME/config.toml" || cargo pgrx init --no-run "--$feature=$PG_CONFIG"
+}
+
+run_tests() {
+    local arguments
+    data=$(mktemp -d /var/tmp/pgrx-XXXXXX)
+    trap 'rm -rf "$data"' EXIT
+    arguments=(--pgdata "$data")
+    if am_root; then
+        chown postgres "$data"
+        arguments+=(--runas postgres)
+    fi
+    USER=$(id -un) cargo pgrx test "$feature" "${arguments[@]}"
+}
+
+[[ ${1:-} == build || ${1:-} == test ]] || fail "expected build or test, not '${1:-}'"
+# Cargo locks the folder that it compiles into, and each `cargo test` of the other crates would wait.
+export CARGO_TARGET_DIR=$target/cargo-pgrx
+copy_postgres
+use_the_copy
+install_cargo_pgrx
+write_settings
+case $1 in
+build) cargo test --no-run --no-default-features --features "$feature pg_test" ;;
+test) run_tests ;;
+esac
