@@ -69,5 +69,5 @@ async def main(consumer: Consumer) -> None:
 
 
 if __name__ == "__main__":
-    with ConnectionPool(min_size=1, max_size=5) as pool:
+    with ConnectionPool(min_size=1, max_size=6) as pool:
         asyncio.run(main(Consumer(pool, "billing", book)))

@@ -65,7 +65,7 @@ def serve(consumer: Consumer) -> None:
 
 
 def main() -> None:
-    with ConnectionPool(min_size=1, max_size=4) as pool:
+    with ConnectionPool(min_size=1, max_size=5) as pool:
         billing = Consumer(pool, "billing", book)
         match sys.argv[1:]:
             case ["serve"]:

@@ -1,14 +1,71 @@
 """The public methods in both styles. An adapter derives its consumers from these classes, and adds _begin()."""
 
 import inspect
+from collections.abc import Iterable
+from contextlib import nullcontext
 
+from ._backpressure import Backpressure
+from ._batches import SMALLEST, Batches, Size
 from ._message import Message, Outcome
-from ._rules import Handler, Rules
+from ._policy import MAX_MESSAGES, Handler, check_count
+from ._rules import Rules
+from ._signals import stop_for_work
 from ._styles import Event, Tasks, Threads, finish
-from ._work import Work
+from ._work import Process, Work
+
+LONG_PAUSE_SECONDS = 1
 
 
-class Blocking(Rules[Handler]):
+class AnyStyle(Rules[Handler]):
+    """Connects the broker's reader with the workers."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._works: set[Work] = set()
+        works = self._works  # the function below must not keep the consumer alive
+        self._backpressure = Backpressure(self._style, self.batch_size, lambda: any(it.is_busy() for it in works.copy()))
+        self._reader_size = Size(SMALLEST, self.batch_size)
+        self._workers_size = Size(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
+
+    def is_alive(self) -> bool:
+        """Returns whether work() runs, with a worker whose handler has not outlived its lease. Any thread can call it."""
+        return any(it.is_alive() for it in self._works.copy())
+
+    async def _process(self, message: Message) -> Outcome:
+        outcome = await self._deliver(self._prepare(message))
+        await self._tell_workers([outcome])
+        return outcome
+
+    async def _process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
+        outcomes = await Batches(self, self._reader_size, [self._prepare(it) for it in messages], self._deliver).run()
+        await self._tell_workers(outcomes)
+        return outcomes
+
+    async def _tell_workers(self, outcomes: list[Outcome]) -> None:
+        if self._worker() or all(it == "processed" for it in outcomes):
+            return
+        for work in self._works.copy():
+            if work.pause > LONG_PAUSE_SECONDS:  # W19
+                work.wake.set()
+        if stored := outcomes.count("not_taken"):
+            await self._backpressure.yield_to_workers(stored)
+
+    async def _put(self, message: Message) -> None:
+        await self._store(message)
+        for work in self._works.copy():
+            work.wake.set()
+
+    async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:
+        check_count("concurrency", concurrency, MAX_MESSAGES)
+        with stop_for_work() if given is None else nullcontext(given) as stop:
+            self._works.add(work := Work(self, process, concurrency, stop, self._workers_size, self._backpressure))
+            try:
+                await work.run()
+            finally:
+                self._works.remove(work)
+
+
+class Blocking(AnyStyle[Handler]):
     _style = Threads()
 
     def __post_init__(self) -> None:
@@ -19,6 +76,10 @@ class Blocking(Rules[Handler]):
     def process(self, message: Message) -> Outcome:
         """Acknowledge the message if this returns. If it raises, repeat it before the next message."""
         return finish(self._process(message))
+
+    def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
+        """Does process() for each in turn, with up to `batch_size` in a transaction. If it raises, repeat all."""
+        return finish(self._process_batch(messages))
 
     def put(self, message: Message) -> None:
         """Stores the message for work(), without waiting for a handler. Acknowledge it as after process()."""
@@ -32,21 +93,25 @@ class Blocking(Rules[Handler]):
         """Processes stored messages until `stop` is set, by default at SIGTERM or Ctrl-C. Running handlers then finish.
 
         Only the main thread can catch signals, so pass `stop` in another one. The pool needs a connection for each of
-        the `concurrency` threads, beside those of process() and put().
+        the `concurrency` threads and one for polling, beside those of process() and put().
         """
 
-        async def process(message: Message) -> None:
-            self.process(message)
+        async def process(message: Message) -> Outcome:
+            return self.process(message)
 
-        finish(Work(self, process, concurrency).run(stop))
+        finish(self._work(process, concurrency, stop))
 
 
-class Async(Rules[Handler]):
+class Async(AnyStyle[Handler]):
     _style = Tasks()
 
     async def process(self, message: Message) -> Outcome:
         """Acknowledge the message if this returns. If it raises, repeat it before the next message."""
         return await self._process(message)
+
+    async def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
+        """Does process() for each in turn, with up to `batch_size` in a transaction. If it raises, repeat all."""
+        return await self._process_batch(messages)
 
     async def put(self, message: Message) -> None:
         """Stores the message for work(), without waiting for a handler. Acknowledge it as after process()."""
@@ -60,6 +125,6 @@ class Async(Rules[Handler]):
         """Processes stored messages until it is cancelled or `stop` is set. Running handlers then finish.
 
         Without `stop`, it catches SIGTERM and Ctrl-C, so pass one in a server that handles them itself. The pool needs
-        a connection for each of the `concurrency` tasks, beside those of process() and put().
+        a connection for each of the `concurrency` tasks and one for polling, beside those of process() and put().
         """
-        await Work(self, self.process, concurrency).run(stop)
+        await self._work(self.process, concurrency, stop)

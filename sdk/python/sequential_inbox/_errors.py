@@ -3,8 +3,13 @@
 from collections.abc import Iterator
 from traceback import format_exception, format_exception_only
 
+from psycopg import InterfaceError, OperationalError
+
 from ._message import Permanent, Postpone
 from ._values import readable
+
+READ_ONLY = "25006"
+OUTAGE = "08", "57P", "53300", "25P03", READ_ONLY  # prefixes of the SQLSTATEs of a lost or refused connection
 
 
 def causes(error: BaseException) -> Iterator[BaseException]:
@@ -27,6 +32,15 @@ def decision(error: BaseException) -> Permanent | Postpone | None:
 def sqlstate(error: BaseException) -> str | None:
     states = (getattr(it, "sqlstate", None) for it in causes(error))
     return next((it for it in states if isinstance(it, str) and len(it) == 5 and it.isascii() and it.isalnum()), None)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Returns whether the connection or the server is gone."""
+    if state := sqlstate(error):
+        return state.startswith(OUTAGE)
+    if getattr(error, "connection_invalidated", False):  # by SQLAlchemy
+        return True
+    return any(isinstance(it, OperationalError | InterfaceError | OSError) for it in causes(error))
 
 
 def lacks_character(error: BaseException) -> bool:

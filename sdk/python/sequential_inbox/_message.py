@@ -37,7 +37,7 @@ class Permanent(Exception):
 class Postpone(Exception):
     """Raise it in a handler to get the message again after `delay`. That uses no attempt, and its context waits.
 
-    A number means seconds, and a negative delay is 0.
+    A number means seconds. The message waits at least 100 ms.
     """
 
     def __init__(self, delay: timedelta | float) -> None:

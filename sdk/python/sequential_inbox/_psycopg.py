@@ -1,26 +1,23 @@
 """The consumers for psycopg's pools."""
 
-import asyncio
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import cache
 from importlib.resources import files
 from typing import Any, NoReturn
 
-from psycopg import AsyncConnection, Connection, Error, InterfaceError
+from psycopg import AsyncConnection, Connection, InterfaceError, OperationalError
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
+from ._connections import Psycopg, cut, disconnect, is_in_transaction
 from ._consumers import Async, Blocking
+from ._deadline import Deadline
 from ._message import Message
-from ._rules import check_name
+from ._policy import check_name
 from ._transaction import REVOKED, Transaction
 from ._values import wrong_type
-
-CANCEL_SECONDS = 5
-LOCK_SECONDS = 1
 
 
 # The fields of a dataclass begin with those of its last base, so these two make `pool` the first argument.
@@ -44,9 +41,15 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
             raise TypeError("an AsyncConnectionPool needs an AsyncConsumer")
 
     @asynccontextmanager
-    async def _begin(self) -> AsyncIterator[Transaction]:
-        with self.pool.connection() as db, db.transaction():
-            yield PsycopgTransaction(db)
+    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
+        with self.pool.connection() as db, deadline.watch(lambda: cut(db)), ExitStack() as transaction:
+            try:
+                transaction.enter_context(db.transaction())
+            except OperationalError:
+                if can_drain(self.pool):
+                    self.pool.drain()
+                raise
+            yield PsycopgTransaction(db, deadline)
 
 
 @dataclass
@@ -59,9 +62,24 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
             raise TypeError("an AsyncConsumer needs an AsyncConnectionPool")
 
     @asynccontextmanager
-    async def _begin(self) -> AsyncIterator[Transaction]:
-        async with self.pool.connection() as db, db.transaction():
-            yield PsycopgTransaction(db)
+    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
+        async with self.pool.connection() as db, AsyncExitStack() as transaction:
+            transaction.enter_context(deadline.watch(lambda: cut(db)))
+            try:
+                await transaction.enter_async_context(db.transaction())
+            except OperationalError:
+                if can_drain(self.pool):
+                    await self.pool.drain()
+                raise
+            yield PsycopgTransaction(db, deadline)
+
+
+def can_drain(pool: object) -> bool:
+    """If BEGIN fails, the connection has died in the pool, and probably the others too. Each would cost another failure.
+
+    psycopg_pool can replace them all since version 3.3.
+    """
+    return hasattr(pool, "drain")
 
 
 def install(database: ConnectionPool[Any] | Connection[Any], schema: str = "inbox") -> None:
@@ -88,8 +106,8 @@ def revoked(connection_class: type) -> type:
 
 
 class PsycopgTransaction:
-    def __init__(self, db: Connection[Any] | AsyncConnection[Any]) -> None:
-        self.db = db
+    def __init__(self, db: Psycopg, deadline: Deadline) -> None:
+        self.db, self.deadline = db, deadline
         self.alias: object | None = None
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
@@ -98,7 +116,7 @@ class PsycopgTransaction:
         return await (await self.db.cursor(row_factory=tuple_row).execute(sql, values)).fetchall()
 
     @asynccontextmanager
-    async def lend(self) -> AsyncIterator[tuple[object]]:
+    async def lend(self, in_batch: bool) -> AsyncIterator[tuple[object]]:
         # The handler gets a second object with the class and the state of the connection. Unlike with a proxy, its
         # cursors, savepoints and pipelines refer to that object too, so none of them leads around revoke().
         self.alias = object.__new__(type(self.db))
@@ -114,27 +132,9 @@ class PsycopgTransaction:
             connection_class: type = type(self.db)
             self.alias.__class__ = revoked(connection_class)
 
+    def is_intact(self) -> bool:
+        return is_in_transaction(self.db)
+
     async def abort(self) -> None:
         self.revoke()
         await disconnect(self.db)
-
-
-async def disconnect(db: Connection[Any] | AsyncConnection[Any]) -> None:
-    """Ends a session that another thread or task may be using."""
-    with suppress(Error):  # without a cancel, the server would notice the closed socket only after the statement
-        if isinstance(db, Connection):
-            db.cancel_safe(timeout=CANCEL_SECONDS)
-        else:
-            await db.cancel_safe(timeout=CANCEL_SECONDS)
-    with suppress(Error, OSError), socket.socket(fileno=socket.dup(db.fileno())) as copy:
-        copy.shutdown(socket.SHUT_RDWR)
-    # That has woken whoever waits for the socket. Let them leave libpq before we free its memory. A handler that hangs
-    # in a COPY block keeps the lock, but is not in libpq.
-    if isinstance(db, Connection):
-        if db.lock.acquire(timeout=LOCK_SECONDS):
-            db.lock.release()
-    else:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LOCK_SECONDS), db.lock:
-                pass
-    db.pgconn.finish()

@@ -3,81 +3,69 @@
 import inspect
 import json
 import logging
-from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import KW_ONLY, dataclass
+import math
+import time
+from dataclasses import dataclass
 from datetime import timedelta
 from traceback import format_tb
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import ClassVar
 from weakref import WeakValueDictionary
 
+from ._calls import Arguments, Calls
+from ._deadline import PROMPT_SECONDS
 from ._errors import decision, describe, lacks_character, sqlstate
-from ._message import LONGEST, Message, Outcome, Permanent, Postpone
+from ._message import Message, Outcome, Permanent, Postpone
+from ._policy import Handler
 from ._running import Running
-from ._styles import Event, Style, join
+from ._styles import Style
 from ._transaction import Transaction
-from ._values import NOT_TEXT, as_stored, content, envelope, wrong_type
-
-Handler = TypeVar("Handler", bound=Callable[..., object])
-Arguments = Mapping[str, object]
+from ._values import as_stored, content, envelope
+from ._worker import Cancelled, Worker, current_worker, working_as
 
 POLLED = 'id, context, payload, payload_text, type, "position", message_key, CAST(headers AS text), attempts, alone, message_id'
 INVALID_MESSAGE = "22", "42704"  # prefixes of the SQLSTATEs that no redelivery can fix
-READ_ONLY = "25006"
+SHORTEST_DELAY = timedelta(milliseconds=100)  # 0 would give the message back, and it would stay at the front (W9)
 
 log = logging.getLogger("sequential_inbox")
 
 
 @dataclass
-class Rules(ABC, Generic[Handler]):
-    name: str
-    handle: Handler
-    max_attempts: int = 10
-    backoff: timedelta = timedelta(seconds=10)  # doubles with each failure
-    lease: timedelta = timedelta(seconds=30)  # a polled message comes back this long after a crash
-    _: KW_ONLY
-    timeout: timedelta | None = None  # a handler that takes longer has failed
-    schema: str = "inbox"
+class Delivery:
+    """A message whose values are checked."""
 
+    message: Message  # as the handler sees it
+    arguments: Arguments
+    is_polled: bool  # then the inbox has its content, and the arguments have not (W17)
+    runs_by_itself: bool  # and not in a batch
+
+
+class Rules(Calls[Handler]):
     _style: ClassVar[Style]
 
     def __post_init__(self) -> None:
-        check_name("name", self.name)
-        check_name("schema", self.schema)
-        check_count("max_attempts", self.max_attempts, 2**31 - 1)
-        check_duration("backoff", self.backoff, timedelta(0))
-        check_duration("lease", self.lease, timedelta.resolution)
-        if self.timeout is not None:
-            check_duration("timeout", self.timeout, timedelta.resolution)
-        if not callable(self.handle):
-            raise wrong_type("handle", "a function", self.handle)
-        if inspect.isgeneratorfunction(self.handle) or inspect.isasyncgenfunction(self.handle):
-            raise TypeError("the handler must not be a generator, because calling one runs none of its body")
+        super().__post_init__()
         self._running = Running()
         self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()  # by the object's identity
-        self._sleepers: set[Event] = set()  # one for each call of work()
 
-    @abstractmethod
-    def _begin(self) -> AbstractAsyncContextManager[Transaction]:
-        """Begins a new transaction, which the end of the block commits, or rolls back after an error."""
-
-    async def _process(self, given: Message) -> Outcome:
+    def _prepare(self, given: Message) -> Delivery:
         message = as_stored(given)
-        is_polled = self._polled.get(id(given)) is given  # then the inbox has its content (W17)
-        arguments = envelope(message) | ({} if is_polled else content(message))
+        is_polled = self._polled.get(id(given)) is given
+        return Delivery(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
+
+    async def _deliver(self, delivery: Delivery) -> Outcome:
+        message, arguments = delivery.message, delivery.arguments
         is_taken = False
         try:
             async with self._transaction() as transaction:
-                if is_taken := await self._call(transaction, "inbox_take", arguments):
-                    await self._handle_in_time(transaction, message)
-                    await transaction.query(f"SELECT {self._function('inbox_done', {})}", {})
+                if is_taken := await self._call(transaction, "inbox_take", arguments, self._patience()):
+                    await self._handle_in_time(transaction, message, in_batch=False)
+                    await self._done(transaction)
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
-            if isinstance(error, KeyboardInterrupt | GeneratorExit) or self._style.is_cancellation(error):
-                raise  # not the message's fault, and it is not acknowledged
+            if self._is_interruption(error):
+                raise
             if isinstance(request := decision(error), Postpone):
-                return await self._postpone(arguments, request.delay)
+                return await self._postpone(arguments, max(request.delay, SHORTEST_DELAY))
             # If the take itself has failed, no handler ran, and no attempt is used (W10).
             outcome = await (self._fail(arguments, error) if is_taken else self._postpone(arguments, timedelta(seconds=1)))
             self._log(message, error, outcome)
@@ -85,23 +73,21 @@ class Rules(ABC, Generic[Handler]):
                 raise
             return outcome
 
-    async def _put(self, given: Message) -> None:
+    async def _store(self, given: Message) -> None:
         message = as_stored(given)
         arguments = envelope(message) | content(message)
         try:
-            await self._commit("inbox_put", arguments)
+            await self._insist("inbox_put", arguments, self._patience())
         except Exception as error:
             if not (sqlstate(error) or "").startswith(INVALID_MESSAGE):
                 raise
             self._log(message, error, await self._fail(arguments, error))
-        for sleeper in self._sleepers.copy():
-            sleeper.set()
 
-    async def _poll(self, max_messages: int) -> list[Message]:
+    async def _poll(self, max_messages: int, max_per_context: int = 1) -> list[Message]:
         policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
-        arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": 1, **policy}
+        arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
         async with self._transaction() as transaction:
-            rows = await transaction.query(f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)}", arguments)
+            rows = await self._query(transaction, f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)}", arguments)
         due = [
             Message(id, context, payload, text, type, position, key, headers and json.loads(headers), *state)
             for id, context, payload, text, type, position, key, headers, *state in rows
@@ -109,38 +95,57 @@ class Rules(ABC, Generic[Handler]):
         self._polled.update({id(it): it for it in due})
         return due
 
-    async def _handle_in_time(self, transaction: Transaction, message: Message) -> None:
-        if self.timeout is None:
-            return await self._handle(transaction, message)
-
-        async def failure() -> BaseException | None:
-            try:
-                await self._handle(transaction, message)
-            except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
-                return error
-            return None
-
-        with self._style.workers(1) as start:
-            job = start(failure())
+    async def _handle_in_time(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
+        worker = self._worker() or Worker(self)  # nobody cancels the second
+        if worker.is_cancelled:
+            raise Cancelled
+        transaction.deadline.lift()
+        worker.overdue_at = time.monotonic() + self.lease.total_seconds()
         try:
-            await join(self._style, job, self.timeout.total_seconds())
+            if self.timeout is None and not worker.can_be_cancelled:
+                await self._handle(transaction, message, in_batch)
+            else:
+                await self._handle_as_job(transaction, message, in_batch, worker)
+        finally:
+            worker.overdue_at = math.inf
+
+    async def _handle_as_job(self, transaction: Transaction, message: Message, in_batch: bool, worker: Worker) -> None:
+        """Runs the handler in another thread or task, so that this one can abandon it (W22, W32)."""
+        errors = []  # a variable that still had the error would form a cycle with its traceback, and keep all its frames
+
+        async def handle() -> None:
+            try:
+                await self._handle(transaction, message, in_batch)
+            except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
+                errors.append(error)
+
+        seconds = math.inf if self.timeout is None else self.timeout.total_seconds()
+        with self._style.workers(1) as start:
+            job = start(handle())
+        try:
+            await worker.join(self._style, job, seconds)
         finally:
             if is_abandoned := not job.done():
                 try:
+                    transaction.deadline.expect_answer()
                     await transaction.abort()
                 finally:
                     job.cancel()
         if is_abandoned:
-            raise TimeoutError(f"the handler has exceeded its timeout of {self.timeout.total_seconds():g} s")
-        if (error := job.result()) is not None:
-            raise error
+            raise Cancelled if worker.is_cancelled else TimeoutError(f"the handler has exceeded its timeout of {seconds:g} s")
+        if errors:
+            raise errors.pop()
 
-    async def _handle(self, transaction: Transaction, message: Message) -> None:
-        with self._running.track(self.name, message.id, self.lease):
-            async with transaction.lend() as arguments:
+    async def _handle(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
+        with self._running.track(self.name, message, self.lease), working_as(None):
+            async with transaction.lend(in_batch) as arguments:
                 result = await self._style.call(self.handle, *arguments, message)
                 if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):  # W3
                     raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
+
+    async def _done(self, transaction: Transaction) -> None:
+        await self._query(transaction, f"SELECT {self._function('inbox_done', {})}", {})
+        transaction.deadline.expect_answer(self._patience())  # COMMIT runs the handler's deferred triggers
 
     async def _fail(self, arguments: Arguments, error: BaseException) -> Outcome:
         is_permanent = isinstance(decision(error), Permanent)
@@ -152,76 +157,36 @@ class Rules(ABC, Generic[Handler]):
         }
         text = describe(error)
         try:
-            result = await self._commit("inbox_record_failure", {**arguments, "error": text})
+            result = await self._commit("inbox_record_failure", {**arguments, "error": text}, self._patience())
         except Exception as refusal:
             if not lacks_character(refusal):
                 raise
             escaped = text.encode("ascii", "backslashreplace").decode()
-            result = await self._commit("inbox_record_failure", {**arguments, "error": escaped})
+            result = await self._commit("inbox_record_failure", {**arguments, "error": escaped}, self._patience())
         return to_outcome(result, "retry")
 
     async def _postpone(self, arguments: Arguments, delay: timedelta) -> Outcome:
-        return to_outcome(await self._commit("inbox_postpone", {**arguments, "delay": delay}), "postponed")
+        return to_outcome(await self._commit("inbox_postpone", {**arguments, "delay": delay}, self._patience()), "postponed")
+
+    def _worker(self) -> Worker | None:
+        """Returns the caller, if it is one of this consumer's workers."""
+        worker = current_worker.get()
+        return worker if worker and worker.consumer is self else None
+
+    def _patience(self) -> float:
+        """Returns the deadline of a statement that may rightly wait for a handler, such as that of a duplicate (W28)."""
+        return self.lease.total_seconds() + PROMPT_SECONDS if self._worker() else math.inf
+
+    def _is_interruption(self, error: BaseException) -> bool:
+        """Such an error is not the message's fault. It is passed on, so the message is not acknowledged."""
+        return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled) or self._style.is_cancellation(error)
 
     def _log(self, message: Message, error: BaseException, result: str) -> None:
         """Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
         kind, stack = sqlstate(error) or type(error).__name__, "".join(format_tb(error.__traceback__))
         log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack.rstrip())
 
-    @asynccontextmanager
-    async def _transaction(self) -> AsyncIterator[Transaction]:
-        """Raises the block's error, even if the rollback fails too, or swallows it as psycopg does with its Rollback."""
-        failure = None
-        try:
-            async with self._begin() as transaction:
-                try:
-                    yield transaction
-                except BaseException as error:
-                    failure = error
-                    if sqlstate(error) == READ_ONLY:  # a demoted primary: only a new connection finds its successor
-                        await transaction.abort()
-                    raise
-        except Exception:
-            if failure is None:
-                raise
-        if failure is not None:
-            raise failure
-
-    async def _commit(self, function: str, arguments: Arguments) -> Any:
-        async with self._transaction() as transaction:
-            return await self._call(transaction, function, arguments)
-
-    async def _call(self, transaction: Transaction, function: str, arguments: Arguments) -> Any:
-        arguments = {"consumer": self.name, **arguments}
-        return (await transaction.query(f"SELECT {self._function(function, arguments)}", arguments))[0][0]
-
-    def _function(self, function: str, arguments: Arguments) -> str:
-        schema = self.schema.replace('"', '""').replace("%", "%%")
-        placeholders = ", ".join(f'"{name}" => %({name})s' for name in arguments)
-        return f'"{schema}".{function}({placeholders})'
-
 
 def to_outcome(result: str, if_retry: Outcome) -> Outcome:
     outcomes: dict[str, Outcome] = {"retry": if_retry, "dead_letter": "dead_letter", "ignored": "not_taken"}
     return outcomes[result]
-
-
-def check_name(name: str, value: object) -> None:
-    if not isinstance(value, str):
-        raise wrong_type(name, "a string", value)
-    if not value or NOT_TEXT.search(value):
-        raise ValueError(f"{name} must be valid text and not empty, but is {value!r}")
-
-
-def check_count(name: str, value: object, most: int) -> None:
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise wrong_type(name, "an integer", value)
-    if not 1 <= value <= most:
-        raise ValueError(f"{name} must be between 1 and {most}, not {value}")
-
-
-def check_duration(name: str, value: object, least: timedelta) -> None:
-    if not isinstance(value, timedelta):
-        raise wrong_type(name, "a timedelta", value)
-    if not least <= value <= LONGEST:
-        raise ValueError(f"{name} must be between {least} and 1,000 years, not {value}")

@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 
+from ._message import Message
+
 log = logging.getLogger("sequential_inbox")
 
 
@@ -24,18 +26,21 @@ class Run:
 
 
 class Running:
+    """Belongs to one inbox."""
+
     def __init__(self) -> None:
-        self._runs: dict[tuple[str, str | None], Run] = {}
+        self._runs: dict[tuple[str, str | None, str | None], Run] = {}
 
     @contextmanager
-    def track(self, consumer: str, id: str | None, lease: timedelta) -> Iterator[None]:
-        run = Run(consumer, id, time.monotonic() + lease.total_seconds())
-        if self._runs.setdefault((consumer, id), run) is not run:
+    def track(self, consumer: str, message: Message, lease: timedelta) -> Iterator[None]:
+        key = consumer, message.type, message.id
+        run = Run(consumer, message.id, time.monotonic() + lease.total_seconds())
+        if self._runs.setdefault(key, run) is not run:
             raise RuntimeError("an earlier handler of this message is still running")
         try:
             yield
         finally:
-            del self._runs[consumer, id]
+            del self._runs[key]
             run.report_if_overdue()
 
     def report_overdue(self) -> None:

@@ -6,6 +6,7 @@ no event loop: finish() runs one to its end like an ordinary function.
 
 import asyncio
 import inspect
+import math
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
@@ -113,7 +114,7 @@ class Tasks:
 
     async def wait(self, event: asyncio.Event, seconds: float) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
                 await event.wait()
 
     async def call(self, handle: Callable[..., object], *arguments: object) -> object:

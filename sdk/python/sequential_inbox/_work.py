@@ -1,86 +1,213 @@
-"""The rules for stored messages: one loop polls, and hands each message to an idle worker."""
+"""The rules for stored messages: one loop polls, and hands each idle worker a share of the result."""
 
 import logging
+import math
+import time
+from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
-from datetime import timedelta
 from typing import Any
 
-from ._errors import sqlstate
-from ._message import Message
-from ._rules import Rules, check_count
-from ._signals import stop_for_work
+from ._backpressure import Backpressure
+from ._batches import Batches, Size
+from ._deadline import PROMPT_SECONDS
+from ._errors import is_outage, sqlstate
+from ._gate import gate
+from ._leases import Leases, runs
+from ._message import Message, Outcome
+from ._policy import MAX_MESSAGES
+from ._rules import Delivery, Rules
 from ._styles import Event, Job, Start, join
-from ._values import envelope
+from ._worker import Cancelled, Worker, working_as
 
-POLL_SECONDS = 1
-MAX_POLL = 10_000
+FIRST_PAUSE_SECONDS = 0.01
+OUTAGE_SECONDS = 1
+SHARE_SECONDS = 1
+GATE_SECONDS = 0.02
+TICK_SECONDS = 0.1
 NOT_INSTALLED = "3F000", "42883"
+
+Process = Callable[[Message], Awaitable[Outcome]]
 
 log = logging.getLogger("sequential_inbox")
 
 
 class Work:
-    """One call of work(). `process` is the consumer's public method, so that a subclass sees each message."""
+    """One call of work(). `process` is the consumer's public method, so that a subclass sees each single message."""
 
-    def __init__(self, consumer: Rules[Any], process: Callable[[Message], Awaitable[object]], concurrency: int) -> None:
-        check_count("concurrency", concurrency, MAX_POLL)
-        self.consumer, self.process, self.concurrency = consumer, process, concurrency
-        self.style = consumer._style
-        self.jobs: list[Job] = []
-        self.wake = self.style.event()  # set when a job ends, and by put()
+    def __init__(
+        self, consumer: Rules[Any], process: Process, concurrency: int, stop: Event, size: Size, backpressure: Backpressure
+    ) -> None:
+        self.consumer, self.process, self.concurrency, self.stop = consumer, process, concurrency, stop
+        self.size, self.backpressure, self.style = size, backpressure, consumer._style
+        self.leases = Leases(consumer)
+        self.workers: set[Worker] = set()  # the busy ones
+        self.wake = self.style.event()  # there may be something to poll
+        self.stopping = self.style.event()
+        self.pause = 0.0  # the wait after the last poll, which is 0 if that had a result
+        self.has_failed = False
 
-    async def run(self, given: Event | None) -> None:
-        with stop_for_work() if given is None else nullcontext(given) as stop, self.style.workers(self.concurrency) as start:
-            self.consumer._sleepers.add(self.wake)
+    def is_alive(self) -> bool:
+        return not self.has_failed and sum(it.overdue_at < time.monotonic() for it in self.workers.copy()) < self.concurrency
+
+    def is_busy(self) -> bool:
+        return bool(self.workers) or not self.pause
+
+    def is_stopping(self) -> bool:
+        return self.stop.is_set() or self.stopping.is_set()
+
+    async def run(self) -> None:
+        """Leaves all SQL to other threads or tasks, so that nothing delays the shutdown_timeout (W32)."""
+        with self.style.workers(1 + self.concurrency) as start:
+            poller, ended = start(self.poll_until_stopped(start)), self.style.event()
+            poller.add_done_callback(lambda _: ended.set())
             try:
-                while not stop.is_set():
-                    await self.dispatch(start, stop)
+                await self.wait_until(lambda: poller.done() or self.stop.is_set(), ended, math.inf)
             finally:
-                self.consumer._sleepers.remove(self.wake)
-                while self.count_busy():
-                    await self.style.wait(self.wake, POLL_SECONDS)
+                await self.shut_down(poller, ended)
 
-    async def dispatch(self, start: Start, stop: Event) -> None:
-        idle = self.concurrency - self.count_busy()
-        due = await self.poll(idle) if idle else []
-        for message in due:
-            self.jobs.append(job := start(self.work_on(message, stop)))
-            job.add_done_callback(lambda _: self.wake.set())
-            if message.alone:  # a crash now counts against it, so start no other handler, unless it hangs (W20)
-                await join(self.style, job, self.consumer.lease.total_seconds())
-        if not due:
-            await self.style.wait(self.wake, POLL_SECONDS)
+    async def shut_down(self, poller: Job, ended: Event) -> None:
+        self.stopping.set()
+        self.wake.set()
+        timeout = self.consumer.shutdown_timeout
+        await self.wait_until(poller.done, ended, math.inf if timeout is None else timeout.total_seconds())
+        if poller.done():
+            poller.result()
+            return
+        for worker in self.workers.copy():
+            worker.cancel()
+        # They give their messages back. The poller may be waiting for a connection, and has none.
+        await self.wait_until(lambda: poller.done() or not (self.workers or self.leases.owed), ended, PROMPT_SECONDS)
+        poller.cancel()
 
-    def count_busy(self) -> int:
-        self.wake.clear()  # before we look, so that the next wait misses nothing
-        self.consumer._running.report_overdue()
-        self.jobs = [job for job in self.jobs if not job.done()]
-        return len(self.jobs)
+    async def wait_until(self, condition: Callable[[], bool], ended: Event, seconds: float) -> None:
+        """Looks again and again, because `stop` is the caller's event, and may be of the other style."""
+        end = time.monotonic() + seconds
+        while not condition() and time.monotonic() < end:
+            await self.style.wait(ended, TICK_SECONDS)
+            self.consumer._running.report_overdue()
 
-    async def poll(self, max_messages: int) -> list[Message]:
+    async def poll_until_stopped(self, start: Start) -> None:
         try:
-            return await self.consumer._poll(max_messages)
+            while not self.is_stopping():
+                if len(self.workers) == self.concurrency:
+                    await self.sleep(math.inf)
+                elif not await self.leases.settle():
+                    await self.style.wait(self.stopping, OUTAGE_SECONDS)
+                elif gate.enter(self):
+                    await self.dispatch(start)
+                else:
+                    await self.style.wait(self.stopping, GATE_SECONDS)
+        except Exception:
+            self.has_failed = True
+            raise
+        finally:
+            gate.leave(self)
+            while self.workers:
+                await self.sleep(math.inf)
+        await self.leases.settle()
+
+    async def sleep(self, seconds: float) -> None:
+        """Whoever sets `wake` has changed something before, so look after this returns."""
+        await self.style.wait(self.wake, seconds)
+        if self.wake.is_set():
+            self.wake.clear()
+            self.pause = min(self.pause, FIRST_PAUSE_SECONDS / 2)
+
+    async def dispatch(self, start: Start) -> None:
+        idle = self.concurrency - len(self.workers)
+        try:
+            due = await self.poll(idle)
+            if due and due[0].message.alone and not gate.close():
+                return await self.leases.give_back(due)
+        finally:
+            gate.leave(self)
+        if not due:
+            self.pause = min(max(2 * self.pause, FIRST_PAUSE_SECONDS), self.consumer.poll_interval.total_seconds())  # W19
+            self.backpressure.wake_readers()
+            return await (self.style.wait(self.stopping, OUTAGE_SECONDS) if due is None else self.sleep(self.pause))
+        self.pause = 0
+        if due[0].message.alone:
+            return await self.run_suspect(start, due)
+        for share in spread(runs(due), idle):
+            self.start_worker(start, share)
+
+    async def poll(self, idle: int) -> list[Delivery] | None:
+        """Returns None after a failure."""
+        size = self.size.messages()
+        try:
+            return [self.consumer._prepare(it) for it in await self.consumer._poll(min(idle * size, MAX_MESSAGES), size)]
         except Exception as error:
             if sqlstate(error) in NOT_INSTALLED:
                 raise RuntimeError(f"the inbox is not installed in the schema {self.consumer.schema!r}") from error
             log.warning("%s: cannot poll: %r", self.consumer.name, error)
-            return []
+            return None
 
-    async def work_on(self, message: Message, stop: Event) -> None:
+    async def run_suspect(self, start: Start, due: list[Delivery]) -> None:
+        """Opens the gate when the suspect ends, or hangs. A poll that hangs must not use up the suspect's whole lease."""
+        polled_at, lease = time.monotonic(), self.consumer.lease.total_seconds()
         try:
-            if stop.is_set():
-                await self.give_back(message)
-            else:
-                await self.process(message)
-        except SystemExit:
-            pass  # the handler has raised it, and its failure is recorded
+            while gate.has_polls() and time.monotonic() < polled_at + lease / 2 and not self.is_stopping():
+                await self.style.wait(self.stopping, GATE_SECONDS)
+            await join(self.style, self.start_worker(start, due), polled_at + lease - time.monotonic())
+        finally:
+            gate.open()
+
+    def start_worker(self, start: Start, share: list[Delivery]) -> Job:
+        def end(_: object) -> None:
+            self.workers.remove(worker)
+            self.wake.set()
+
+        self.workers.add(worker := Worker(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
+        job = start(self.work_on(worker, Batches(self.consumer, self.size, share, lambda it: self.process(it.message))))
+        job.add_done_callback(end)
+        return job
+
+    async def work_on(self, worker: Worker, share: Batches) -> None:
+        """After a second, it only sees a failed batch through, and gives the rest back to other workers (W38)."""
+        end = time.monotonic() + SHARE_SECONDS
+        with working_as(worker):
+            while share.todo and not self.is_stopping():
+                await self.step(share)
+                if time.monotonic() > end and not any(it.runs_by_itself for it in share.todo):
+                    break
+        await self.leases.give_back(share.todo)
+
+    async def step(self, share: Batches) -> None:
+        try:
+            finished = await share.step()
+        except Cancelled:
+            return
+        except SystemExit:  # the handler has raised it, and its failure is recorded
+            finished = [(share.todo.popleft(), "retry")]
         except Exception as error:
-            self.consumer._log(message, error, "it comes back after its lease")
+            run = pop_run(share.todo, share.todo.popleft())
+            self.consumer._log(run[0].message, error, "the inbox could not be told")
+            if is_outage(error):
+                self.leases.remember(run, share.todo)
+                share.todo.clear()
+            return
+        if not finished:
+            return
+        for delivery, _ in finished:
+            self.leases.forget(delivery)
+        self.backpressure.earn(len(finished))
+        last, outcome = finished[-1]
+        if outcome != "processed":
+            rest = pop_run(share.todo, last)[1:]
+            if outcome == "not_taken":  # a recorded failure has ended the leases of its context itself
+                await self.leases.give_back(rest)
 
-    async def give_back(self, message: Message) -> None:
-        """Another process then need not wait for the lease (W26)."""
-        try:
-            await self.consumer._postpone(envelope(message), timedelta(0))
-        except Exception:  # the connection of an idle worker may have died long ago, and is replaced now
-            await self.consumer._postpone(envelope(message), timedelta(0))
+
+def pop_run(todo: deque[Delivery], first: Delivery) -> list[Delivery]:
+    """Returns the message, and those of its context that wait for it."""
+    run = [first]
+    while todo and first.message.context is not None and todo[0].message.context == first.message.context:
+        run.append(todo.popleft())
+    return run
+
+
+def spread(runs: list[list[Delivery]], workers: int) -> list[list[Delivery]]:
+    shares = runs[:workers]
+    for run in runs[workers:]:
+        min(shares, key=len).extend(run)
+    return shares

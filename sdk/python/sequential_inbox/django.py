@@ -1,20 +1,26 @@
 """The consumer for Django. The handler gets only the message, and uses the ORM on the default database."""
 
+import logging
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from . import _message
+from ._connections import begin_now, cut, disconnect, is_in_transaction
 from ._consumers import Blocking
-from ._psycopg import disconnect
+from ._deadline import Deadline
 from ._running import Running
 from ._transaction import Transaction
 
 __all__ = ["Consumer", "Message", "drain", "process"]
+
+_log = logging.getLogger("sequential_inbox")
 
 
 @dataclass
@@ -27,15 +33,19 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
             super().put(message)
 
     @asynccontextmanager
-    async def _begin(self) -> AsyncIterator[Transaction]:
+    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
         db = connections[DEFAULT_DB_ALIAS]
         try:
-            if not db.in_atomic_block and not db.get_autocommit():
+            db.ensure_connection()
+            if (is_outermost := not db.in_atomic_block) and not db.get_autocommit():
                 raise RuntimeError("the consumer needs Django's autocommit mode, or atomic() would commit nothing")
-            with ExitStack() as atomic:
+            with _as_a_request(), deadline.watch(lambda: cut(db.connection)), ExitStack() as atomic:
                 # Without durable, an outer transaction would turn this into a savepoint that commits nothing.
                 atomic.enter_context(transaction.atomic(durable=True))
-                yield _DjangoTransaction(atomic)
+                if is_outermost:  # in a TestCase, captureOnCommitCallbacks() would show it
+                    transaction.on_commit(deadline.lift)  # the handler's callbacks may take long
+                await begin_now(db.connection)
+                yield _DjangoTransaction(atomic, deadline)
         finally:
             # Django replaces a dead connection, and returns one to its pool, only at the end of a request.
             if not db.in_atomic_block and db.connection and (db.connection.closed or getattr(db, "pool", None)):
@@ -43,8 +53,8 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
 
 
 class _DjangoTransaction:
-    def __init__(self, atomic: ExitStack) -> None:
-        self.atomic = atomic
+    def __init__(self, atomic: ExitStack, deadline: Deadline) -> None:
+        self.atomic, self.deadline = atomic, deadline
         self.db = connections[DEFAULT_DB_ALIAS]
         self.thread = threading.current_thread()
 
@@ -54,19 +64,28 @@ class _DjangoTransaction:
             return list(cursor)
 
     @asynccontextmanager
-    async def lend(self) -> AsyncIterator[tuple[()]]:
-        if threading.current_thread() is self.thread:
+    async def lend(self, in_batch: bool) -> AsyncIterator[tuple[()]]:
+        earlier = len(self.db.run_on_commit)
+        with _as_a_request() if threading.current_thread() is self.thread else self.share_connection():
             yield ()
-            return
-        # Each thread has its own connection, which would write outside the transaction.
+        if in_batch and (callbacks := self.db.run_on_commit[earlier:]):
+            del self.db.run_on_commit[earlier:]
+            self.db.on_commit(partial(_run_callbacks, callbacks))
+
+    @contextmanager
+    def share_connection(self) -> Iterator[None]:
+        """Each thread has its own connection, which would write outside the transaction."""
         self.db.inc_thread_sharing()
         connections[DEFAULT_DB_ALIAS] = self.db
         try:
-            yield ()
+            yield
         finally:
             del connections[DEFAULT_DB_ALIAS]
             self.db.dec_thread_sharing()
             connections.close_all()
+
+    def is_intact(self) -> bool:
+        return not self.db.needs_rollback and is_in_transaction(self.db.connection)
 
     async def abort(self) -> None:
         # The old connection stays in its atomic block for ever, where Django does not reconnect. This thread gets another.
@@ -75,6 +94,40 @@ class _DjangoTransaction:
         if self.db.connection:
             await disconnect(self.db.connection)
         self.db.close()
+
+
+def _run_callbacks(callbacks: Sequence[Any]) -> None:
+    """Runs those of one handler. Django would drop all that follow an error, also those of the other messages."""
+    for _, callback, is_robust in callbacks:
+        try:
+            callback()
+        except Exception as error:
+            _log.warning("an on_commit callback has failed with %s", type(error).__name__)
+            if not is_robust:
+                return
+
+
+@contextmanager
+def _as_a_request() -> Iterator[None]:
+    """Closes the broken and the expired connections of the other aliases, as Django does around each request.
+
+    Django would also close one that the caller of process() has opened, and may be reading its messages from.
+    """
+
+    def others() -> list[BaseDatabaseWrapper]:
+        return [it for it in connections.all(initialized_only=True) if it.alias != DEFAULT_DB_ALIAS and it.connection]
+
+    def clean_up() -> None:
+        for db in others():
+            if not db.in_atomic_block and (db not in callers or db.errors_occurred):
+                db.close_if_unusable_or_obsolete()
+
+    callers = [it for it in others() if it.settings_dict["CONN_MAX_AGE"] == 0 or not it.autocommit]
+    clean_up()
+    try:
+        yield
+    finally:
+        clean_up()
 
 
 @contextmanager

@@ -1,11 +1,14 @@
 """What the tests share."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
+from pytest import raises
 from sequential_inbox import Message
 
 BOOK = "INSERT INTO ledger (message_id) VALUES (%s)"
@@ -62,3 +65,48 @@ def fail_once(message: Message) -> None:
 def drain(consumer: Any) -> None:
     while due := consumer.poll(1):
         consumer.process(due[0])
+
+
+def messages(ids: Sequence[str] = "abcd") -> list[Message]:
+    """Four of them share a transaction in a new consumer."""
+    return [Message(it) for it in ids]
+
+
+def transactions() -> Any:
+    return value("SELECT count(DISTINCT xmin::text) FROM ledger")
+
+
+def sessions(condition: str) -> Any:
+    return value(f"SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND {condition}")
+
+
+def disconnect(application: str) -> None:
+    assert value(f"""SELECT bool_and(pg_terminate_backend(pid, {PATIENCE * 1000})) FROM pg_stat_activity
+                     WHERE application_name = '{application}' AND datname = current_database()""")
+
+
+def check_deadline(poll: Callable[[], object]) -> None:
+    """A poll that waits for a lock must fail, and leave no session waiting. The next one must get a working connection."""
+    with psycopg.connect() as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1):
+        db.execute("LOCK inbox.sequenced_message")
+        with raises(Exception, match="closed|cancel"):
+            poll()
+        until(lambda: not sessions("wait_event_type = 'Lock'"))
+    assert poll() == []
+
+
+def check_values_in_a_batch(new_consumer: Callable[[], Any], run: Callable[[Any], object] = lambda it: it) -> None:
+    """The messages are early, so the inbox stores them. Each driver has its own way to send arrays."""
+    stored = "array_agg((position, payload, is_tombstone, label, message_key, headers)::text ORDER BY position)"
+    lists = [[
+        Message("NULL", payload=b"\0\\", type="label", position=2),
+        Message('{"', payload_text="\\x41 %s :a", message_key=b"\xff", position=3),
+        Message("'", payload_text="\0", headers={"a": '"\\'}, position=2**40),
+        Message("tombstone", position=5),
+    ], [Message(str(it), position=it) for it in range(2, 6)]]
+    for number, given in enumerate(lists):
+        one, many = ([replace(it, id=f"{way}{number}{it.id}", context=f"{way}{number}") for it in given] for way in "ab")
+        assert run(new_consumer().process_batch(many)) == [run(new_consumer().process(it)) for it in one]
+        rows = "FROM inbox.sequenced_message WHERE idempotence_id LIKE"
+        assert value(f"SELECT {stored} {rows} 'a{number}%'") == value(f"SELECT {stored} {rows} 'b{number}%'")
+        assert value(f"SELECT (count(*), count(DISTINCT xmin::text))::text {rows} 'b{number}%'") == "(4,1)"

@@ -11,7 +11,7 @@ from psycopg_pool import AsyncConnectionPool
 from pytest import raises
 from sequential_inbox import AsyncConsumer, Message, Permanent
 
-from support import BOOK, NEVER, PATIENCE, check_basics, fail_once, last_error, ledger, value
+from support import BOOK, NEVER, PATIENCE, check_basics, check_deadline, fail_once, last_error, ledger, until, value
 
 
 @contextmanager
@@ -105,9 +105,15 @@ def test_put_wakes_workers_that_would_not_poll_again() -> None:
 
         consumer.handle, stop = handle, asyncio.Event()
         work = asyncio.create_task(consumer.work(1, stop))
-        await asyncio.sleep(0)  # its first poll now has the only connection, so it ends before the put
-        await consumer.put(Message("m"))
+        await asyncio.to_thread(until, lambda: consumer.pool.get_stats().get("requests_num"))
+        await consumer.put(Message("m"))  # the first poll has had the only connection before it
         await asyncio.wait_for(work, PATIENCE)
 
-    with started("plain", print) as (runner, consumer), patch("sequential_inbox._work.POLL_SECONDS", NEVER.total_seconds()):
+    never = patch("sequential_inbox._work.FIRST_PAUSE_SECONDS", NEVER.total_seconds())
+    with started("plain", print, poll_interval=NEVER) as (runner, consumer), never:
         runner.run(check(consumer))
+
+
+def test_a_statement_is_cancelled_at_its_deadline() -> None:
+    with started("plain", print) as (runner, consumer):
+        check_deadline(lambda: runner.run(consumer.poll(1)))

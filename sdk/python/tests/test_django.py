@@ -1,20 +1,48 @@
 """sequential_inbox.django, with the ORM."""
 
+import math
 import os
 import threading
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any
+from unittest.mock import patch
 
 import django
 from django.conf import settings
-from django.db import Error, connection, connections, models, transaction
-from pytest import raises
+from django.db import Error, IntegrityError, connection, connections, models, transaction
+from psycopg.conninfo import conninfo_to_dict
+from pytest import mark, raises
 from sequential_inbox import Message
 from sequential_inbox import django as inbox
+from sequential_inbox._deadline import watchdog
 
-from support import NEVER, PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, skip_backoff, value
+from support import (
+    NEVER,
+    PATIENCE,
+    TIMEOUT,
+    check_basics,
+    check_deadline,
+    check_values_in_a_batch,
+    drain,
+    fail_once,
+    last_error,
+    ledger,
+    messages,
+    skip_backoff,
+    transactions,
+    value,
+)
 
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}})
+DEFAULT = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}
+OTHER = DEFAULT | {"NAME": conninfo_to_dict(os.environ["DATABASE_URL"]).get("dbname", "postgres")}
+
+settings.configure(DATABASES={
+    "default": DEFAULT,
+    "brief": OTHER | {"CONN_MAX_AGE": 0},
+    "checked": OTHER | {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True},
+    "unchecked": OTHER | {"CONN_MAX_AGE": None},
+})
 django.setup()
 
 
@@ -118,3 +146,80 @@ def test_the_functions_of_0_6_0() -> None:
     inbox.drain("steps", handle)
     inbox.process(message, handle)
     assert (seen, ledger()) == ([message] * 2, ["one"])
+
+
+def session_of(alias: str) -> Any:
+    with connections[alias].cursor() as cursor:
+        cursor.execute("SELECT pg_backend_pid()")
+        return cursor.fetchone()[0]
+
+
+@mark.parametrize(("alias", "second"), [("brief", "processed"), ("checked", "processed"), ("unchecked", "retry")])
+def test_a_second_database_is_reconnected_as_in_a_request(alias: str, second: str) -> None:
+    pids = []
+    consumer = inbox.Consumer("plain", lambda _: pids.append(session_of(alias)))
+    assert consumer.process(Message("a")) == "processed"
+    value(f"SELECT pg_terminate_backend({pids[0]}, {PATIENCE * 1000})")
+    assert [consumer.process(it) for it in messages("bcd")] == [second, "processed", "processed"]
+    assert (pids[-1] == pids[-2]) == (alias != "brief")
+    connections[alias].close()
+
+
+def test_a_connection_that_the_caller_has_opened_stays_open() -> None:
+    pid = session_of("brief")
+    assert inbox.Consumer("plain", lambda _: session_of("brief")).process(Message("m")) == "processed"
+    assert session_of("brief") == pid
+    connections["brief"].close()
+
+
+def test_a_statement_is_cancelled_at_its_deadline() -> None:
+    check_deadline(lambda: inbox.Consumer("plain", book).poll(1))
+
+
+def test_values_in_a_batch_are_stored_as_by_process() -> None:
+    check_values_in_a_batch(lambda: inbox.Consumer("steps", book, batch_size=4))
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_each_message_of_a_batch_has_its_own_savepoints_and_callbacks(timeout: timedelta | None) -> None:
+    called = []
+
+    def callback(message: Message) -> None:
+        called.append((message.id, len(ledger())))
+        if message.id == "b":
+            raise ValueError
+
+    def handle(message: Message) -> None:
+        book(message)
+        with suppress(IntegrityError), transaction.atomic():
+            transaction.on_commit(lambda: called.append(("rolled back", 0)))
+            Entry.objects.create(entry=Entry.objects.latest("entry").entry)
+        for _ in range(2):
+            transaction.on_commit(lambda: callback(message))
+
+    assert inbox.Consumer("plain", handle, batch_size=4, timeout=timeout).process_batch(messages()) == ["processed"] * 4
+    assert (called, transactions()) == ([(it, 4) for it in "aabccdd"], 1)
+
+
+def test_set_rollback_in_a_batch_fails_only_its_own_message() -> None:
+    called = []
+
+    def handle(message: Message) -> None:
+        transaction.set_rollback(False)  # this would undo the request of the handler before it
+        book(message)
+        transaction.on_commit(lambda: called.append(message.id))
+        transaction.set_rollback(message.id == "b")
+
+    outcomes = inbox.Consumer("plain", handle, batch_size=4).process_batch(messages())
+    assert outcomes == ["processed", "retry", "processed", "processed"] and ledger() == called == ["a", "c", "d"]
+
+
+def test_a_callback_after_the_commit_has_no_deadline() -> None:
+    deadlines: list[float] = []
+
+    def handle(message: Message) -> None:
+        transaction.on_commit(lambda: deadlines.extend(it.at for it in watchdog.cuts.copy()))
+
+    with patch.object(inbox.Consumer, "_patience", lambda _: PATIENCE):
+        assert inbox.Consumer("plain", handle).process(Message("m")) == "processed"
+    assert deadlines == [math.inf]

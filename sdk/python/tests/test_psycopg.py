@@ -1,5 +1,6 @@
 """Consumer, and with it the rules that all consumers share."""
 
+import gc
 import os
 import subprocess
 import sys
@@ -9,14 +10,30 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from uuid import UUID
+from weakref import WeakSet
 
-from psycopg import Connection, InterfaceError
+from psycopg import Connection, InterfaceError, OperationalError
 from psycopg.rows import dict_row
 from psycopg_pool import ConnectionPool
-from pytest import raises
+from pytest import mark, raises
 from sequential_inbox import Consumer, Message, Permanent, Postpone
 
-from support import BOOK, PATIENCE, TIMEOUT, book, check_basics, drain, fail_once, last_error, ledger, until, value
+from support import (
+    BOOK,
+    NEVER,
+    PATIENCE,
+    TIMEOUT,
+    book,
+    check_basics,
+    check_deadline,
+    disconnect,
+    drain,
+    fail_once,
+    last_error,
+    ledger,
+    until,
+    value,
+)
 
 pool: ConnectionPool[Any] = ConnectionPool(min_size=1, kwargs={"row_factory": dict_row}, open=True)
 
@@ -128,7 +145,8 @@ def test_a_wrong_policy_is_refused_when_it_is_given() -> None:
     consumer = Consumer(pool, "plain", book)
     wrong: list[tuple[str, Any]] = [
         ("max_attempts", 0), ("max_attempts", 1.5), ("backoff", 10), ("backoff", -TIMEOUT), ("lease", timedelta(0)),
-        ("lease", timedelta.max), ("timeout", timedelta(0)), ("schema", ""), ("name", None),
+        ("lease", timedelta.max), ("timeout", timedelta(0)), ("schema", ""), ("name", None), ("batch_size", 0),
+        ("batch_size", 10_001), ("poll_interval", timedelta(0)), ("shutdown_timeout", 30), ("shutdown_timeout", -TIMEOUT),
     ]
     for name, it in wrong:
         with raises((TypeError, ValueError), match=f"{name} must be"):
@@ -168,3 +186,33 @@ def test_exits_are_passed_on_but_only_that_of_a_handler_counts() -> None:
     with raises(SystemExit):
         raising(SystemExit()).process(Message("m"))
     assert "SystemExit" in last_error()
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_the_variables_of_a_failed_handler_need_no_cycle_collector(timeout: timedelta | None) -> None:
+    alive: WeakSet[threading.Event] = WeakSet()
+
+    def handle(*_: object) -> None:
+        alive.add(document := threading.Event())
+        raise ValueError(bool(document))
+
+    gc.disable()
+    try:
+        assert Consumer(pool, "plain", handle, timeout=timeout).process(Message("m")) == "retry"
+        until(lambda: not alive)
+    finally:
+        gc.enable()
+
+
+def test_a_statement_is_cancelled_at_its_deadline() -> None:
+    check_deadline(lambda: Consumer(pool, "plain", book).poll(1))
+
+
+def test_one_dead_connection_replaces_the_others_of_its_pool() -> None:
+    with ConnectionPool(min_size=3, kwargs={"application_name": "stale"}) as stale:
+        stale.wait()
+        disconnect("stale")
+        consumer = Consumer(stale, "plain", book)
+        with raises(OperationalError):
+            consumer.poll(1)
+        assert consumer.poll(1) == []

@@ -2,19 +2,36 @@
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from datetime import timedelta
+from typing import Any, NamedTuple
 
-from pytest import raises
+from pytest import FixtureRequest, fixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox import sqlalchemy as inbox
 from sqlalchemy import create_engine, event, text
-from sqlalchemy.exc import IntegrityError, SQLAlchemyError
+from sqlalchemy.exc import IntegrityError, ResourceClosedError, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from support import PATIENCE, TIMEOUT, check_basics, drain, fail_once, last_error, ledger, skip_backoff, until, value
+from support import (
+    NEVER,
+    PATIENCE,
+    TIMEOUT,
+    check_basics,
+    check_deadline,
+    check_values_in_a_batch,
+    drain,
+    fail_once,
+    last_error,
+    ledger,
+    messages,
+    skip_backoff,
+    transactions,
+    until,
+    value,
+)
 
 engine = create_engine("postgresql+psycopg://", pool_size=1, max_overflow=0)
 
@@ -151,3 +168,129 @@ def test_the_functions_of_0_6_0() -> None:
         runner.run(inbox.drain(engine, "steps", handle))
         runner.run(inbox.process(engine, message, handle))
     assert (seen, ledger()) == ([message] * 2, ["one"])
+
+
+def test_the_functions_of_0_6_0_tell_engines_apart() -> None:
+    """Each engine leads to the inbox of another tenant. Here, the handler frees its claim to the same effect."""
+    message, outcomes = inbox.Message("plain", "m", None, None), []
+
+    async def succeed(*_: object) -> None:
+        pass
+
+    async def handle(session: AsyncSession, _: object) -> None:
+        await session.rollback()
+        outcomes.append(await inbox.process(other, message, succeed))
+        await other.dispose()
+
+    other = create_async_engine("postgresql+asyncpg://")
+    with started("asyncpg") as (runner, engine):
+        runner.run(inbox.process(engine, message, handle))
+    assert outcomes == ["processed"]
+
+
+class Stack(NamedTuple):
+    """Runs a synchronous handler in one of the consumers."""
+
+    consumer: Callable[..., Any]
+    run: Callable[[Any], Any]
+
+    def process_batch(self, handle: Callable[[Session, Message], object], **options: Any) -> Any:
+        return self.run(self.consumer("plain", handle, batch_size=4, **options).process_batch(messages()))
+
+
+@fixture(params=["blocking", "asyncpg", "psycopg"])
+def stack(request: FixtureRequest) -> Iterator[Stack]:
+    if request.param == "blocking":
+        yield Stack(lambda *values, **options: inbox.Consumer(engine, *values, **options), lambda it: it)
+        return
+
+    def consumer(name: str, handle: Any, **options: Any) -> inbox.AsyncConsumer:
+        return inbox.AsyncConsumer(async_engine, name, lambda session, it: session.run_sync(handle, it), **options)
+
+    with started(request.param) as (runner, async_engine):
+        yield Stack(consumer, runner.run)
+
+
+def test_a_statement_is_cancelled_at_its_deadline(stack: Stack) -> None:
+    check_deadline(lambda: stack.run(stack.consumer("plain", book).poll(1)))
+
+
+def test_values_in_a_batch_are_stored_as_by_process(stack: Stack) -> None:
+    check_values_in_a_batch(lambda: stack.consumer("steps", book, batch_size=4), stack.run)
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_each_handler_of_a_batch_sees_the_rows_but_not_the_objects_of_the_others(
+    stack: Stack, timeout: timedelta | None
+) -> None:
+    kept = []
+
+    def handle(session: Session, message: Message) -> None:
+        assert not session.identity_map and not session.info
+        session.info["used"] = True
+        if message.id == "a":
+            return session.add(Entry(entry=-1, message_id="a"))
+        kept.append(entry := session.get_one(Entry, -1))
+        with suppress(IntegrityError), session.begin_nested():
+            session.execute(text("INSERT INTO ledger VALUES (-1)"))
+        session.execute(text("UPDATE ledger SET message_id = :seen"), {"seen": f"{entry.message_id}{message.id}"})
+
+    assert stack.process_batch(handle, timeout=timeout) == ["processed"] * 4
+    assert ledger() == ["abcd"] and len(kept) == 3
+
+
+def test_a_handler_of_a_batch_cannot_use_what_an_earlier_one_got(stack: Stack) -> None:
+    kept: list[Any] = []
+
+    def handle(session: Session, message: Message) -> None:
+        for earlier, connection in kept:
+            with raises(SQLAlchemyError):
+                earlier.execute(text("SELECT"))
+            with raises(ResourceClosedError):
+                connection.execute(text("SELECT"))
+            earlier.add(Entry(message_id="late"))
+            if message.id == "d":
+                earlier.rollback()
+        kept.append((session, session.connection()))
+        book(session, message)
+
+    assert stack.process_batch(handle) == ["processed"] * 4
+    assert (ledger(), transactions()) == (list("abcd"), 1)
+
+
+def test_each_message_of_a_batch_has_its_own_hooks(stack: Stack) -> None:
+    committed = []
+
+    def after_commit(message: Message) -> None:
+        committed.append((message.id, len(ledger())))
+        if message.id == "b":
+            raise ValueError
+
+    def handle(session: Session, message: Message) -> None:
+        event.listen(session, "before_commit", lambda _: book(session, message))
+        event.listen(session, "after_commit", lambda _: after_commit(message))
+
+    assert stack.process_batch(handle) == ["processed"] * 4
+    assert (committed, ledger(), transactions()) == ([(it, 4) for it in "abcd"], list("abcd"), 1)
+
+
+@mark.parametrize("fault", ["flush", "commit", "rollback", "close", "disconnect"])
+def test_a_failure_in_a_batch_is_that_of_its_own_message(stack: Stack, fault: str) -> None:
+    ends: list[str] = []
+
+    def handle(session: Session, message: Message) -> None:
+        book(session, message)
+        if message.id == "a":
+            event.listen(session, "after_commit", lambda _: ends.append("commit"))
+            event.listen(session, "after_rollback", lambda _: ends.append("rollback"))
+        if message.id != "b":
+            return
+        if fault == "flush":
+            session.add(Entry(entry=2**40))
+        elif fault == "disconnect":
+            session.execute(text("SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(600)"))
+        else:
+            getattr(session, fault)()
+
+    assert stack.process_batch(handle) == ["processed", "retry", "processed", "processed"]
+    assert (ledger(), ends) == (["a", "c", "d"], ["rollback", "commit"])

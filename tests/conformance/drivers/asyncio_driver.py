@@ -14,7 +14,7 @@ from python_driver import AsyncDriver
 class AsyncioDriver(AsyncDriver):
     @cached_property
     def pool(self) -> AsyncConnectionPool:
-        return AsyncConnectionPool(min_size=2, max_size=6, open=True)  # at its first use, because it needs the event loop
+        return AsyncConnectionPool(min_size=2, max_size=10, open=True)  # at its first use, because it needs the event loop
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> AsyncConsumer:
         return AsyncConsumer(self.pool, name, handle, **options)

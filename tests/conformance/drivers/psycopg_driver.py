@@ -14,7 +14,7 @@ class PsycopgDriver(BlockingDriver):
     def __init__(self, **options: Any) -> None:
         super().__init__()
         # Without prepared statements, so that every PgBouncer works.
-        self.pool = ConnectionPool(min_size=2, max_size=6, kwargs={"prepare_threshold": None, **options}, open=True)
+        self.pool = ConnectionPool(min_size=2, max_size=10, kwargs={"prepare_threshold": None, **options}, open=True)
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.pool, name, handle, **options)

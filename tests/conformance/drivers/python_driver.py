@@ -37,7 +37,11 @@ DELAYS: dict[str, Any] = {
     "postpone_text": "soon",
 }
 SCHEMA = os.environ["INBOX_SCHEMA"]
-TIMEOUT = timedelta(seconds=float(os.environ["INBOX_TIMEOUT"])) if "INBOX_TIMEOUT" in os.environ else None
+OPTIONS = {"schema": SCHEMA, "batch_size": int(os.environ.get("INBOX_BATCH_SIZE", "1"))} | {
+    name: timedelta(seconds=float(seconds))
+    for name in ("timeout", "shutdown_timeout", "poll_interval")
+    if (seconds := os.environ.get(f"INBOX_{name.upper()}"))
+}
 
 logging.basicConfig()
 log = logging.getLogger("sequential_inbox")
@@ -56,6 +60,10 @@ def run_now(coroutine: Coroutine[Any, Any, Any]) -> Any:
     raise AssertionError("a blocking driver has suspended")
 
 
+def as_text(it: Message) -> Message:
+    return replace(it, payload=None, payload_text=(it.payload or b"").decode())
+
+
 def lazy(*_: object) -> Iterator[None]:
     yield
 
@@ -69,6 +77,14 @@ def fork() -> None:
     child.start()
     child.terminate()
     child.join()
+
+
+def work_or_exit(consumer: Any) -> None:
+    try:
+        consumer.work(3)
+    except Exception:
+        log.exception("work has failed")
+        os._exit(1)
 
 
 class Driver(ABC):
@@ -103,12 +119,13 @@ class Driver(ABC):
 
     def __init__(self) -> None:
         self.consumers: dict[str, Any] = {}
+        self.queue: list[Message] = []
         self.kept: Any = None
         self.releases = 0
 
     def consumer(self, name: str) -> Any:
         if name not in self.consumers:
-            self.consumers[name] = self.new_consumer(name, self.handler(name), timeout=TIMEOUT, schema=SCHEMA)
+            self.consumers[name] = self.new_consumer(name, self.handler(name), **OPTIONS)
         return self.consumers[name]
 
     async def obey(self, command: Command) -> Any:
@@ -118,8 +135,16 @@ class Driver(ABC):
             case "deliver":
                 return await settled(self.consumer(name).process(it))
             case "deliver_text":
-                it = replace(it, payload=None, payload_text=(it.payload or b"").decode())
-                return await settled(self.consumer(name).process(it))
+                return await settled(self.consumer(name).process(as_text(it)))
+            case "queue":
+                self.queue.append(it)
+            case "queue_text":
+                self.queue.append(as_text(it))
+            case "deliver_batch":
+                batch, self.queue = self.queue, []
+                return " ".join(await settled(self.consumer(name).process_batch(batch)))
+            case "alive":
+                return json.dumps(self.consumer(name).is_alive())
             case "deliver_surrogate":
                 id, context = (text and text.replace("?", "\ud800") for text in (it.id, it.context))
                 return await settled(self.consumer(name).process(replace(it, id=id, context=context)))
@@ -235,7 +260,9 @@ class Driver(ABC):
 
 
 class BlockingDriver(Driver):
-    """Reads the commands in a second thread, because work() needs the main one for signals."""
+    """Reads the commands in a second thread, because the first work() needs the main one for signals."""
+
+    has_work = False
 
     def run(self) -> None:
         self.for_main_thread: SimpleQueue[Callable[[], object]] = SimpleQueue()
@@ -256,7 +283,10 @@ class BlockingDriver(Driver):
     def start_work(self, consumer: Any, in_thread: bool) -> None:
         if in_thread:
             threading.Thread(target=consumer.work, args=[3], daemon=True).start()
+        elif self.has_work:  # the signal stops it too, and the process waits for it
+            threading.Thread(target=work_or_exit, args=[consumer], daemon=False).start()
         else:
+            self.has_work = True
             self.for_main_thread.put(lambda: consumer.work(3))
 
     async def pause(self) -> None:
@@ -269,6 +299,7 @@ class AsyncDriver(Driver):
     def run(self) -> None:
         self.loop = asyncio.new_event_loop()
         self.end: asyncio.Future[asyncio.Task[None]] = self.loop.create_future()
+        self.works: set[asyncio.Task[None]] = set()
         self.branches: list[asyncio.Task[None]] = []
 
         def read() -> None:
@@ -291,8 +322,13 @@ class AsyncDriver(Driver):
         if in_thread:
             threading.Thread(target=asyncio.run, args=[work_with_another_pool()], daemon=True).start()
         else:
-            self.start(consumer.work(3))
-            self.branches[-1].add_done_callback(self.end.set_result)
+            self.works.add(work := asyncio.create_task(consumer.work(3)))
+            work.add_done_callback(self.end_work)
+
+    def end_work(self, work: asyncio.Task[None]) -> None:
+        self.works.remove(work)
+        if not self.end.done() and (work.exception() or not self.works):
+            self.end.set_result(work)
 
     async def pause(self) -> None:
         await asyncio.sleep(0.02)

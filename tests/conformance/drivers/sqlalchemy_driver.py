@@ -13,7 +13,7 @@ from sqlalchemy_sync_driver import SessionDriver
 class SqlalchemyDriver(SessionDriver, AsyncDriver):
     def __init__(self) -> None:
         super().__init__()
-        self.engine = create_async_engine("postgresql+asyncpg://", pool_size=6, max_overflow=0)
+        self.engine = create_async_engine("postgresql+asyncpg://", pool_size=10, max_overflow=0)
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> AsyncConsumer:
         return AsyncConsumer(self.engine, name, handle, **options)

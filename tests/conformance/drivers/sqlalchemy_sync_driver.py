@@ -36,7 +36,7 @@ class SessionDriver(Driver):
 class SqlalchemySyncDriver(SessionDriver, BlockingDriver):
     def __init__(self) -> None:
         super().__init__()
-        self.engine = create_engine("postgresql+psycopg://", pool_size=6, max_overflow=0)
+        self.engine = create_engine("postgresql+psycopg://", pool_size=10, max_overflow=0)
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.engine, name, handle, **options)

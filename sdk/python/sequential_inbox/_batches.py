@@ -1,0 +1,118 @@
+"""Lets messages share a transaction (W34 to W37). It is only a shortcut: whatever goes wrong runs again by itself."""
+
+import logging
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice, takewhile
+from typing import Any
+
+from ._calls import Arguments
+from ._errors import sqlstate
+from ._message import Outcome
+from ._rules import Delivery, Rules
+from ._values import content
+
+SMALLEST = 4  # a smaller batch costs the server more than single calls
+FAST_SECONDS = 0.05
+LONGEST_SECONDS = 0.2
+LOCK_TIMEOUT = "20ms"  # batches that update the same rows would otherwise stall for a second at each deadlock
+
+log = logging.getLogger("sequential_inbox")
+
+
+class Size:
+    """How many messages share the next transaction (W37). Threads share it without a lock: a lost update does no harm."""
+
+    def __init__(self, start: float, most: int) -> None:
+        self.most = most
+        self.set(start)
+
+    def set(self, value: float) -> None:
+        self.value = min(max(round(value, 6), 1), self.most)
+
+    def messages(self) -> int:
+        return int(self.value) if self.value >= SMALLEST else 1
+
+    def after_batch(self, messages: int, seconds: float) -> None:
+        if seconds > FAST_SECONDS:
+            self.set(self.value * min(0.95, LONGEST_SECONDS / seconds))
+        elif messages >= self.messages():
+            self.set(self.value + 1)
+
+    def after_failed_batch(self) -> None:
+        self.set(self.value * 0.7)
+
+    def after_single(self, seconds: float) -> None:
+        if self.value < SMALLEST and seconds <= FAST_SECONDS:
+            self.set(self.value + 0.01)
+
+
+class Batches:
+    """Works through a list of messages. `process` runs one by itself."""
+
+    def __init__(
+        self, consumer: Rules[Any], size: Size, todo: Iterable[Delivery], process: Callable[[Delivery], Awaitable[Outcome]]
+    ) -> None:
+        self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
+        self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
+
+    async def run(self) -> list[Outcome]:
+        outcomes = []
+        while self.todo:
+            outcomes += [outcome for _, outcome in await self.step()]
+        if self.exit:  # a signal handler may have raised it
+            raise self.exit
+        return outcomes
+
+    async def step(self) -> list[tuple[Delivery, Outcome]]:
+        """Removes the next message or batch from `todo`. After a failed batch, or if it raises, it has removed none."""
+        group = list(takewhile(lambda it: not it.runs_by_itself, islice(self.todo, self.size.messages())))
+        outcomes = await self.run_together(group) if len(group) >= SMALLEST else [await self.run_single(self.todo[0])]
+        return [(self.todo.popleft(), it) for it in outcomes]
+
+    async def run_single(self, delivery: Delivery) -> Outcome:
+        start = time.monotonic()
+        outcome = await self.process(delivery)
+        if outcome in ("processed", "not_taken"):
+            self.size.after_single(time.monotonic() - start)
+        return outcome
+
+    async def run_together(self, group: list[Delivery]) -> list[Outcome]:
+        consumer, start = self.consumer, time.monotonic()
+        to_blame = group
+        try:
+            async with consumer._transaction() as transaction:
+                taken = await consumer._call(transaction, "inbox_take_batch", arrays(group), consumer._patience(), LOCK_TIMEOUT)
+                for delivery in (it for it, is_taken in zip(group, taken, strict=True) if is_taken):
+                    to_blame = [delivery]
+                    await consumer._handle_in_time(transaction, delivery.message, in_batch=True)
+                    if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
+                        raise RuntimeError("the handler has ended the transaction, or swallowed an SQL error")
+                    to_blame = group
+                if any(taken):
+                    await consumer._done(transaction)
+        except BaseException as error:
+            if consumer._is_interruption(error):
+                raise
+            if isinstance(error, SystemExit):
+                self.exit = error
+            log.info("%s: a batch is rolled back after %s", consumer.name, sqlstate(error) or type(error).__name__)
+            for it in to_blame:
+                it.runs_by_itself = True
+            self.size.after_failed_batch()
+            return []
+        self.size.after_batch(len(group), time.monotonic() - start)
+        return ["processed" if it else "not_taken" for it in taken]
+
+
+def arrays(group: list[Delivery]) -> Arguments:
+    """Returns the arguments of inbox_take_batch(). It takes the content of all messages or of none."""
+    names = {"id": "ids", "context": "contexts", "type": "types", "position": "positions"}
+    rows = [it.arguments for it in group]
+    if not all(it.is_polled for it in group):
+        names |= {"payload": "payloads", "payload_text": "payload_texts", "message_key": "message_keys", "headers": "headers"}
+        rows = [{**it.arguments, **content(it.message)} if it.is_polled else it.arguments for it in group]
+    columns = {plural: [it.get(name) for it in rows] for name, plural in names.items()}
+    # Without its array, a NULL payload would be an omitted one, and not a tombstone.
+    return {name: it for name, it in columns.items() if name in ("ids", "payloads") or it.count(None) < len(it)}

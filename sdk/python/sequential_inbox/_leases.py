@@ -1,0 +1,66 @@
+"""Gives back polled messages that will not run here, so that their leases do not expire and count as crashes."""
+
+from collections import OrderedDict, deque
+from collections.abc import Iterable
+from datetime import timedelta
+from itertools import groupby
+from typing import Any
+
+from ._errors import is_outage, sqlstate
+from ._policy import MAX_MESSAGES
+from ._rules import Delivery, Rules
+
+LOCKED = "55P03"
+LOCK_TIMEOUT = "5s"  # the session of a cancelled handler needs a moment to end
+LOCK_TIMEOUT_AFTER_OUTAGE = "100ms"  # another process may be running the message by then
+
+
+def runs(deliveries: Iterable[Delivery]) -> list[list[Delivery]]:
+    """Groups adjacent messages by context. One without a context is a run of its own."""
+    groups = groupby(deliveries, lambda it: id(it) if it.message.context is None else it.message.context)
+    return [list(run) for _, run in groups]
+
+
+class Leases:
+    def __init__(self, consumer: Rules[Any]) -> None:
+        self.consumer = consumer
+        self.owed: deque[list[Delivery]] = deque()  # it cannot grow, because no poll starts before it is empty
+        self.interrupted: OrderedDict[int | None, None] = OrderedDict()  # the message_id of those that have met an outage
+
+    async def give_back(self, deliveries: Iterable[Delivery]) -> None:
+        for run in runs(deliveries):
+            if self.owed or not await self.try_to_give_back(run, LOCK_TIMEOUT):
+                self.owed.append(run)
+
+    def remember(self, interrupted: list[Delivery], others: Iterable[Delivery]) -> None:
+        """Keeps runs until the outage is over (W30). A message that meets a second one may be the cause, and stays leased."""
+        if (key := interrupted[0].message.message_id) not in self.interrupted:
+            self.owed.append(interrupted)
+            self.interrupted[key] = None
+            if len(self.interrupted) > MAX_MESSAGES:
+                self.interrupted.popitem(last=False)
+        self.owed.extend(runs(others))
+
+    def forget(self, finished: Delivery) -> None:
+        self.interrupted.pop(finished.message.message_id, None)
+
+    async def settle(self) -> bool:
+        """Gives back what it has remembered. Returns false if the outage goes on."""
+        while self.owed:
+            if not await self.try_to_give_back(self.owed[0], LOCK_TIMEOUT_AFTER_OUTAGE):
+                return False
+            self.owed.popleft()
+        return True
+
+    async def try_to_give_back(self, run: list[Delivery], lock_timeout: str) -> bool:
+        """Returns false in an outage. The inbox ignores all but the message whose turn it is, which frees the whole run."""
+        try:
+            for it in run:
+                arguments = {**it.arguments, "delay": timedelta(0)}
+                if await self.consumer._insist("inbox_postpone", arguments, lock_timeout=lock_timeout) != "ignored":
+                    break
+        except Exception as error:
+            if sqlstate(error) != LOCKED:
+                self.consumer._log(run[0].message, error, "it could not be given back")
+            return not is_outage(error)
+        return True

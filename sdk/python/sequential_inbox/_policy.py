@@ -1,0 +1,67 @@
+"""The options of a consumer, and their checks."""
+
+import inspect
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+from datetime import timedelta
+from typing import Generic, TypeVar
+
+from ._message import LONGEST
+from ._values import NOT_TEXT, wrong_type
+
+Handler = TypeVar("Handler", bound=Callable[..., object])
+
+MAX_MESSAGES = 10_000  # of a poll or a batch
+
+
+@dataclass
+class Policy(Generic[Handler]):
+    name: str
+    handle: Handler
+    max_attempts: int = 10
+    backoff: timedelta = timedelta(seconds=10)  # doubles with each failure
+    lease: timedelta = timedelta(seconds=30)  # a polled message comes back this long after a crash
+    _: KW_ONLY
+    timeout: timedelta | None = None  # a handler that takes longer has failed
+    shutdown_timeout: timedelta | None = None  # this long after the stop, work() cancels its handlers
+    poll_interval: timedelta = timedelta(seconds=1)  # the longest wait between two polls
+    batch_size: int = 1  # how many messages may share a transaction
+    schema: str = "inbox"
+
+    def __post_init__(self) -> None:
+        check_name("name", self.name)
+        check_name("schema", self.schema)
+        check_count("max_attempts", self.max_attempts, 2**31 - 1)
+        check_count("batch_size", self.batch_size, MAX_MESSAGES)
+        check_duration("backoff", self.backoff, timedelta(0))
+        check_duration("lease", self.lease, timedelta.resolution)
+        check_duration("poll_interval", self.poll_interval, timedelta.resolution)
+        if self.timeout is not None:
+            check_duration("timeout", self.timeout, timedelta.resolution)
+        if self.shutdown_timeout is not None:
+            check_duration("shutdown_timeout", self.shutdown_timeout, timedelta(0))
+        if not callable(self.handle):
+            raise wrong_type("handle", "a function", self.handle)
+        if inspect.isgeneratorfunction(self.handle) or inspect.isasyncgenfunction(self.handle):
+            raise TypeError("the handler must not be a generator, because calling one runs none of its body")
+
+
+def check_name(name: str, value: object) -> None:
+    if not isinstance(value, str):
+        raise wrong_type(name, "a string", value)
+    if not value or NOT_TEXT.search(value):
+        raise ValueError(f"{name} must be valid text and not empty, but is {value!r}")
+
+
+def check_count(name: str, value: object, most: int) -> None:
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise wrong_type(name, "an integer", value)
+    if not 1 <= value <= most:
+        raise ValueError(f"{name} must be between 1 and {most}, not {value}")
+
+
+def check_duration(name: str, value: object, least: timedelta) -> None:
+    if not isinstance(value, timedelta):
+        raise wrong_type(name, "a timedelta", value)
+    if not least <= value <= LONGEST:
+        raise ValueError(f"{name} must be between {least} and 1,000 years, not {value}")

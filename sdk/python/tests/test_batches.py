@@ -1,0 +1,93 @@
+"""The rules for batches that all consumers share, with psycopg."""
+
+import threading
+from typing import Any
+
+from psycopg import Connection
+from psycopg_pool import ConnectionPool
+from pytest import approx, raises
+from sequential_inbox import Consumer, Message
+from sequential_inbox._batches import Size
+
+from support import book, check_values_in_a_batch, ledger, messages, transactions, value
+
+pool: ConnectionPool[Any] = ConnectionPool(min_size=2, kwargs={"autocommit": True}, open=True)
+
+
+def test_values_are_stored_as_by_process() -> None:
+    check_values_in_a_batch(lambda: Consumer(pool, "steps", book, batch_size=4))
+
+
+def test_no_handler_follows_one_that_has_rolled_back() -> None:
+    """In autocommit mode, its effect would be committed without a claim."""
+
+    def handle(db: Connection, message: Message) -> None:
+        book(db, message)
+        if message.id == "b":
+            db.execute("ROLLBACK")
+
+    outcomes = Consumer(pool, "plain", handle, batch_size=4).process_batch(messages())
+    assert (outcomes, ledger()) == (["processed", "retry", "processed", "processed"], ["a", "c", "d"])
+
+
+def test_polled_and_new_messages_can_share_a_batch() -> None:
+    seen = []
+
+    def handle(db: Connection, message: Message) -> None:
+        book(db, message)
+        seen.append(message.payload_text)
+
+    consumer = Consumer(pool, "plain", handle, batch_size=4)
+    consumer.put(Message("stored", payload_text="{}"))
+    assert consumer.process_batch(iter(consumer.poll(1) + messages("abc"))) == ["processed"] * 4
+    assert (seen, transactions()) == (["{}", None, None, None], 1)
+
+
+def test_an_exit_in_a_batch_is_passed_on() -> None:
+    """A signal handler may have raised it, which would not do so again."""
+    exits = [SystemExit()]
+
+    def handle(db: Connection, message: Message) -> None:
+        book(db, message)
+        if exits:
+            raise exits.pop()
+
+    with raises(SystemExit):
+        Consumer(pool, "plain", handle, batch_size=4).process_batch(messages())
+    assert ledger() == list("abcd")
+
+
+def test_a_failure_in_a_polled_run_leaves_no_lease() -> None:
+    stop, calls = threading.Event(), []
+
+    def handle(db: Connection, message: Message) -> None:
+        book(db, message)
+        calls.append(message.id)
+        if calls.count("f") == 2:
+            stop.set()
+        if message.id == "f":
+            raise ValueError
+
+    consumer = Consumer(pool, "billing", handle, batch_size=8)
+    consumer._workers_size.set(8)
+    for it in "abcdefgh":
+        consumer.put(Message(it, "hot"))
+    consumer.work(1, stop)
+    assert (calls, ledger(), transactions()) == (list("abcdef" * 2), list("abcde"), 1)
+    assert value("SELECT (count(leased_until), sum(attempts))::text FROM inbox.sequenced_message") == "(0,1)"
+
+
+def test_the_size_follows_failures_and_times() -> None:
+    size = Size(3.9, 6)
+    for _ in range(10):
+        assert size.messages() == 1
+        size.after_single(0.051)
+        size.after_single(0.05)
+    size.after_single(0)
+    assert size.value == 4
+    for count, seconds, expected in (4, 0.05, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.06, 5.7), (5, 0.4, 2.85), (4, 9, 1):
+        size.after_batch(count, seconds)
+        assert size.value == approx(expected)
+    size.set(6)
+    size.after_failed_batch()
+    assert size.value == approx(4.2) and size.messages() == 4
