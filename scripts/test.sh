@@ -67,7 +67,13 @@ conformance() {
 # No other step waits for this one, so its compiler mostly gets the time that they leave.
 check_with_pgrx() {
     run "compiling for cargo pgrx test" nice -n 5 scripts/check/pgrx.sh build
-    suite "cargo pgrx test" scripts/check/pgrx.sh test
+    if scripts/check/pgrx.sh has-copy; then suite "cargo pgrx test" scripts/check/pgrx.sh test; fi
+}
+
+# Without its own copy of Postgres, it replaces the library that all other tests use.
+check_with_pgrx_at_the_end() {
+    wait_for_background
+    scripts/check/pgrx.sh has-copy || suite "cargo pgrx test" scripts/check/pgrx.sh test
 }
 
 check_quickly() {
@@ -175,6 +181,7 @@ tools)
     prepare_inbox_crates
     rust_tests "Rust tests" '*' -- "${tool_tests[@]}"
     check_with_tools
+    check_with_pgrx_at_the_end
     ;;
 all)
     # Steps that share a folder run in turn: Python's environment, oxlint, and Maven's repository.
@@ -192,6 +199,7 @@ all)
     in_background clients suite "conformance" scripts/examples.sh \
         --then rust_tests "other Rust tests" "!($suite_crate|$waiting_crates)"
     rust_tests "Rust tests of the inbox" "$suite_crate" --tests
+    check_with_pgrx_at_the_end
     ;;
 *) fail "expected quick, inbox, python, node, spring, console, services or tools, not '$1'" ;;
 esac

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Runs `cargo pgrx test`. That installs a library with the tests in it, so it gets a copy of the Postgres installation,
-# and other tests can use the release library at the same time.
+# and other tests can use the release library at the same time. A copy of conda-forge's Postgres still uses the folders
+# of the original. There, nothing else may run during the tests, and the release library is installed again afterwards.
 #
-#     scripts/check/pgrx.sh build    compiles cargo-pgrx and the tests, which takes some minutes
-#     scripts/check/pgrx.sh test     runs them
+#     scripts/check/pgrx.sh build       compiles cargo-pgrx and the tests, which takes some minutes
+#     scripts/check/pgrx.sh test        runs them
+#     scripts/check/pgrx.sh has-copy    succeeds if the copy works
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -27,11 +29,10 @@ copy_postgres() {
     touch "$copy/complete"
 }
 
-use_the_copy() {
+has_copy() {
     local option
-    export PG_CONFIG=$copy$pg_bindir/pg_config PGRX_PG_CONFIG_PATH=$copy$pg_bindir/pg_config
     for option in --pkglibdir --sharedir; do
-        [[ $("$PG_CONFIG" "$option") == "$(realpath "$copy")"/* ]] || fail "$PG_CONFIG $option is outside the copy"
+        [[ $("$copy$pg_bindir/pg_config" "$option") == "$(realpath "$copy")"/* ]] || return
     done
 }
 
@@ -51,26 +52,41 @@ write_settings() {
     grep -qsxF "$feature = \"$PG_CONFIG\"" "$PGRX_HOME/config.toml" || cargo pgrx init --no-run "--$feature=$PG_CONFIG"
 }
 
-run_tests() {
-    local arguments
+prepare() {
+    # Cargo locks the folder that it compiles into, and each `cargo test` of the other crates would wait.
+    export CARGO_TARGET_DIR=$target/cargo-pgrx
+    if has_copy; then
+        export PG_CONFIG=$copy$pg_bindir/pg_config PGRX_PG_CONFIG_PATH=$copy$pg_bindir/pg_config
+        install_with_sudo=no
+    fi
+    install_cargo_pgrx
+    write_settings
+}
+
+run_tests() (
+    prepare
     data=$(mktemp -d /var/tmp/pgrx-XXXXXX)
     trap 'rm -rf "$data"' EXIT
     arguments=(--pgdata "$data")
     if am_root; then
         chown postgres "$data"
         arguments+=(--runas postgres)
+    elif [ "$install_with_sudo" = yes ]; then
+        arguments+=(--runas "$(id -un)")
     fi
     USER=$(id -un) cargo pgrx test "$feature" "${arguments[@]}"
-}
+)
 
-[[ ${1:-} == build || ${1:-} == test ]] || fail "expected build or test, not '${1:-}'"
-# Cargo locks the folder that it compiles into, and each `cargo test` of the other crates would wait.
-export CARGO_TARGET_DIR=$target/cargo-pgrx
 copy_postgres
-use_the_copy
-install_cargo_pgrx
-write_settings
-case $1 in
-build) cargo test --no-run --no-default-features --features "$feature pg_test" ;;
-test) run_tests ;;
+case ${1:-} in
+build)
+    prepare
+    cargo test --no-run --no-default-features --features "$feature pg_test"
+    ;;
+test)
+    has_copy || trap 'scripts/install-extension.sh release' EXIT
+    run_tests
+    ;;
+has-copy) has_copy ;;
+*) fail "expected build, test or has-copy, not '${1:-}'" ;;
 esac
