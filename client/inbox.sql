@@ -368,9 +368,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_line(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], bigint[], integer[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_batch(sequence_type, text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
     ('internal', 'any', 'both', ARRAY[
@@ -378,6 +378,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_find_runs(sequence_type, bigint[], text[], text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_records(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_insert_records(text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], big'
+        'int[], boolean)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[]'
         ', text[], bigint[])']),
@@ -418,13 +421,21 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean)']),
+        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_completed_by_batch(sequence_type, bigint[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_remove_leftovers(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_removable_instances(bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_keep_streams(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_overdue_instances(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_messages(integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_find_behind_lines(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_store_incoming(sequence_type, text[], text[], text[], text[], bigint[], bigint[], text[], bytea[],'
+        ' bytea[], jsonb[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_batch(sequence_type, bigint[], bigint[], text[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_settle(sequence_type, bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_no_instance(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_instance(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_given_instance(bigint)']),
@@ -447,8 +458,6 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_try_settle(sequence_type, bigint, integer)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue_all(sequence_type, bigint[])']),
@@ -484,7 +493,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_position_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_waits_for(bigint)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_of_gap(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_position_plan(bigint[], bigint[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_plan(bigint[], bigint[], integer[], boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_new_message(text, text, bigint, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_without_content(sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_size(bytea, bytea, jsonb)']),
@@ -500,10 +509,14 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY[
         '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_ordinary_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb'
-        '[])']),
+        '_inbox_valid_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_any_changes_context(text[], text[], text[], integer[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], integer[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_contexts(sequence_type, text, text[], text[], text[], bigint[], integer[], integer[], integer'
+        '[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decline_all(sequence_type, text[], integer[], text, boolean[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[],'
         ' jsonb[])']),
@@ -812,7 +825,7 @@ END;
 --     none            none               is unknown, or its claim was given back
 --     not processed   none               was claimed with inbox_claim()
 --     not processed   WAITING or READY   waits for its predecessors, or for a consumer
---     not processed   INCOMING           was put while its instance was locked, and has no place yet
+--     not processed   INCOMING           was stored without its instance's lock, and has no place yet
 --     processed       none               was processed
 --     processed       SKIPPED            was skipped by an operator. Either row can expire first
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
@@ -3984,7 +3997,7 @@ SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at F
 WHERE (m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) IS TRUE;
 
 CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
-SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
+SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival, m.message_type, m.position
 FROM @extschema@.sequenced_message m
 WHERE (m.state = 'INCOMING') IS TRUE;
 
@@ -4868,7 +4881,7 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    instances bigint[], positions bigint[], ns integer[], will_process boolean)
+    instances bigint[], positions bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -4884,8 +4897,10 @@ BEGIN
             SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}'
                 AND CASE
                 WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
-                ELSE NOT l.has_incoming
-                    AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                ELSE (are_incoming OR NOT l.has_incoming)
+                    AND coalesce(     -- if nothing has a place yet, the context may still start anywhere
+                        positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped),
+                        are_incoming AND positions[c.ns[1]] = l.next_position)
                     AND (positions[c.ns[1]] > l.next_position
                         OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
             END AS fits
@@ -5061,7 +5076,7 @@ END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(
-    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
+    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -5095,7 +5110,7 @@ BEGIN
                             ORDER BY 1 LIMIT 1)
                         ELSE o.last_failed
                     END IS NOT NULL
-                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND (are_incoming OR NOT o.has_incoming)
                 LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
         WHERE p.holds_back OR NOT will_process;
 END $$;
@@ -5377,23 +5392,25 @@ END $$;
 --     fresh          the subscripts of the new messages
 --     will_process   whether the caller runs those that may run
 --     may_store      whether the plan may have messages that must be stored
+--     are_incoming   whether they are the first INCOMING ones of their instances. No other message may pass those
 --     ns             the subscripts of the planned messages
 --     states         for each of them: PROCESSED, READY or WAITING
 --     places         for each of them, its place
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
-    will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
+    will_process boolean, may_store boolean, are_incoming boolean, OUT ns integer[], OUT states text[],
+    OUT places bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
     FROM (
-        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process, are_incoming)
         WHERE declared.ordering = 'arrival'
         UNION ALL
         SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
         WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process, are_incoming)
         WHERE declared.ordering = 'position'
         UNION ALL
         SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
@@ -5536,55 +5553,6 @@ BEGIN
     END IF;
     incoming := @extschema@._inbox_first_incoming(instance.id, 101);
     RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
-END $$;
-
--- Settles up to this many INCOMING messages of an instance, and returns their number. Locks the instance, or does
--- nothing if another transaction has.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
-    declared @extschema@.sequence_type, line bigint, at_most integer)
-RETURNS integer
-LANGUAGE plpgsql AS $$
-DECLARE
-    incoming bigint[];
-BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = line AND (i.name = declared.name) IS TRUE
-    FOR NO KEY UPDATE SKIP LOCKED;
-    IF NOT FOUND THEN
-        RETURN 0;
-    END IF;
-    incoming := @extschema@._inbox_first_incoming(line, at_most);
-    PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
-    RETURN cardinality(incoming);
-END $$;
-
--- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
--- their instances, and skips locked ones.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
-    declared @extschema@.sequence_type, types text[], contexts text[], at_most integer)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    line bigint := 0;
-BEGIN
-    IF contexts IS NOT NULL THEN
-        FOR line IN
-            SELECT l.id FROM unnest(contexts) AS c (context) CROSS JOIN LATERAL (
-                SELECT o.id FROM @extschema@._inbox_line o
-                WHERE o.name = declared.name AND o.context_id = c.context AND o.has_incoming LIMIT 1) AS l
-        LOOP
-            at_most := at_most - @extschema@._inbox_try_settle(declared, line, at_most);
-            EXIT WHEN at_most = 0;
-        END LOOP;
-        RETURN;
-    END IF;
-    WHILE at_most > 0 LOOP
-        SELECT min((
-            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m
-            WHERE m.message_type = t.name AND m.instance > line ORDER BY 1 LIMIT 1))
-        INTO line FROM unnest(types) AS t (name);
-        EXIT WHEN line IS NULL;
-        at_most := at_most - @extschema@._inbox_try_settle(declared, line, at_most);
-    END LOOP;
 END $$;
 
 -- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
@@ -6027,24 +5995,31 @@ END $$;
 
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
 -- the selected messages need. Returns the instance of each message, or NULL.
+--
+--     instances   the result of _inbox_find_instances(), or NULL if no message is selected
+--     spared      the messages that need no lock. Their instance is NULL in the result
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
-    declared @extschema@.sequence_type, contexts text[], ns integer[])
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[], spared integer[])
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     needs_all boolean := declared.ordering <> 'arrival';
-    instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
+    subscript integer;
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
     ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
         RETURN instances;
     END IF;
+    FOREACH subscript IN ARRAY coalesce(spared, '{}') LOOP
+        contexts[subscript] := NULL;
+    END LOOP;
     RETURN ARRAY(
         WITH locked AS MATERIALIZED (
             SELECT c.members, (
                 SELECT i.id FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN')
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN' OR (
+                    SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1))
                 FOR NO KEY UPDATE) AS instance
             FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members
                 FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
@@ -6256,6 +6231,27 @@ BEGIN
     RETURN coalesce(ns, '{}');
 END $$;
 
+-- Writes the records of the selected messages, unless their state is PROCESSED. Expects their claims.
+--
+--     are_due   whether those that do not wait get a due time
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_records(
+    types text[], keys text[], instances bigint[], labels text[], payloads bytea[], message_keys bytea[],
+    all_headers jsonb[], ns integer[], states text[], places bigint[], are_due boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    INSERT INTO @extschema@.sequenced_message
+        (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
+         payload, message_key, headers, label, is_tombstone)
+    SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state,
+        CASE WHEN are_due AND p.state <> 'WAITING' THEN now END, now,
+        payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
+    FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
+        ORDER BY u.n) AS p;
+END $$;
+
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all. Expects the
 -- instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
@@ -6264,18 +6260,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now  timestamptz := clock_timestamp();
-    due  timestamptz := CASE WHEN declared.ordering IS DISTINCT FROM 'conditions' THEN now END;     -- of a sure head
-    used record;
+    are_heads boolean := declared.ordering IS DISTINCT FROM 'conditions';     -- the READY ones, for sure
+    used      record;
 BEGIN
     IF 'PROCESSED' <> ANY (states) THEN
-        INSERT INTO @extschema@.sequenced_message
-            (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
-             payload, message_key, headers, label, is_tombstone)
-        SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state, CASE p.state WHEN 'READY' THEN due END, now,
-            payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
-        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
-            ORDER BY u.n) AS p;
+        PERFORM @extschema@._inbox_insert_records(
+            types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_heads);
     END IF;
     SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
         coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
@@ -6286,9 +6276,175 @@ BEGIN
             declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
         PERFORM @extschema@._inbox_notify(used.ready);
     END IF;
-    IF due IS NULL AND used.ready IS NOT NULL THEN
+    IF NOT are_heads AND used.ready IS NOT NULL THEN
         PERFORM @extschema@._inbox_promote_heads(ARRAY(SELECT DISTINCT unnest(used.ready)));
     END IF;
+END $$;
+-- Set-based steps for INCOMING messages: a batch stores them without the lock of their instance, and a poll gives them
+-- their places. batch.sql explains the parameters.
+
+-- Finds the contexts in which a take would only store the selected new messages, while a poll has work there. A batch
+-- must not lock those, because it keeps its locks while the handlers of other contexts run:
+--
+--     1. A batch locks a context, and stores a message behind a retry that is due.
+--     2. A poll skips the context, because it is locked.
+--     3. The batch commits, and the next one locks it again. The retry never runs.
+--
+-- The line may move on before the messages are stored. That does no harm: they then get their places as READY. It only
+-- keeps the instances from being deleted.
+--
+--     ns       afterwards only has the messages of the other contexts, or is NULL
+--     behind   the messages of those contexts, or NULL
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_behind_lines(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT behind integer[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(u.n) INTO behind
+    FROM (
+        SELECT b.ns FROM @extschema@._inbox_by_instance(instances, ns) AS b
+        WHERE (
+            SELECT CASE
+                -- Where messages have places, one without a place holds nothing back.
+                WHEN NOT l.has_incoming AND CASE declared.ordering
+                    WHEN 'conditions' THEN l.head IS NULL AND NOT l.has_retry
+                    ELSE declared.ordering = 'arrival' AND l.state <> 'OPEN' OR coalesce(l.last_ready, (
+                        SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = l.id
+                        ORDER BY 1 LIMIT 1)) IS NULL
+                END THEN false
+                WHEN declared.ordering <> 'arrival' AND EXISTS (
+                    SELECT FROM unnest(b.ns) AS n WHERE CASE declared.ordering
+                        WHEN 'position' THEN positions[n] <= l.next_position
+                        ELSE @extschema@._inbox_conditions_blocker(declared, l.id, types[n], keys[n]) IS NULL
+                    END) THEN false
+                ELSE (SELECT true FROM @extschema@.sequence_instance i WHERE i.id = l.id FOR KEY SHARE SKIP LOCKED)
+            END
+            FROM @extschema@._inbox_line l WHERE l.id = b.instance)
+        OFFSET 0) AS c
+    CROSS JOIN unnest(c.ns) AS u (n);
+    IF behind IS NOT NULL THEN
+        ns := nullif(ARRAY(SELECT unnest(ns) EXCEPT SELECT unnest(behind)), '{}');
+    END IF;
+END $$;
+
+-- Claims the selected new messages and stores them as INCOMING, all or none, as in _inbox_claim_all(). Expects the
+-- gate, and the instances to be kept from being deleted.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_incoming(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
+    positions bigint[], labels text[], payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    states text[] := array_fill('INCOMING'::text, ARRAY[cardinality(ns)]);
+    places bigint[] := CASE
+        WHEN @extschema@._inbox_has_positions(declared) THEN ARRAY(SELECT positions[n] FROM unnest(ns) AS n)
+    END;
+BEGIN
+    IF NOT @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, ns, states) THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_insert_records(
+        types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_due => true);
+    PERFORM @extschema@._inbox_notify(ARRAY(SELECT DISTINCT instances[n] FROM unnest(ns) AS n));
+    RETURN true;
+END $$;
+
+-- Gives INCOMING messages their places, if the plan for a batch of new messages has them. Returns the subscripts of
+-- those. Expects the instances to be locked, and locks the records.
+--
+--     records   the ids of the first INCOMING records of each instance, in their order
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_batch(
+    declared @extschema@.sequence_type, records bigint[], instances bigint[], types text[], positions bigint[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    plan    record := @extschema@._inbox_plan_batch(
+        declared, instances, types, positions, ARRAY(SELECT generate_subscripts(records, 1)), will_process => false,
+        may_store => true, are_incoming => true);
+    settled record;
+BEGIN
+    IF plan.ns IS NULL THEN
+        RETURN NULL;
+    END IF;
+    FOR settled IN SELECT records[p.n] AS id, p.* FROM unnest(plan.ns, plan.states, plan.places) AS p (n, state, place)
+    LOOP
+        UPDATE @extschema@.sequenced_message m SET state = settled.state, position = settled.place,
+            next_attempt_at = CASE settled.state WHEN 'READY' THEN now END, state_changed_at = now
+        WHERE m.id = settled.id;
+    END LOOP;
+    PERFORM @extschema@._inbox_update_instances(
+        declared, ARRAY(SELECT instances[n] FROM unnest(plan.ns) AS n), passed => '{}', complete => '{}');
+    PERFORM @extschema@._inbox_notify(
+        ARRAY(SELECT instances[p.n] FROM unnest(plan.ns, plan.states) AS p (n, state) WHERE p.state = 'READY'));
+    RETURN plan.ns;
+END $$;
+
+-- Settles up to this many INCOMING messages of these instances, and returns their number. Locks the instances, and
+-- skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
+    declared @extschema@.sequence_type, lines bigint[], at_most integer)
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    records   bigint[];
+    instances bigint[];
+    types     text[];
+    positions bigint[];
+    settled   integer[];
+    rest      record;
+BEGIN
+    lines := ARRAY(
+        SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (lines) AND (i.name = declared.name) IS TRUE
+        LIMIT at_most FOR NO KEY UPDATE SKIP LOCKED);
+    SELECT array_agg(m.id), array_agg(m.instance), array_agg(m.message_type), array_agg(m.position)
+    INTO records, instances, types, positions
+    FROM (
+        SELECT f.* FROM unnest(lines) AS l (id) CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival LIMIT at_most) AS f
+        LIMIT at_most) AS m;
+    IF records IS NULL THEN
+        RETURN 0;
+    ELSIF NOT @extschema@._inbox_is_recording(declared) THEN
+        settled := @extschema@._inbox_settle_batch(declared, records, instances, types, positions);
+    END IF;
+    FOR rest IN
+        SELECT instances[u.n] AS instance, array_agg(records[u.n] ORDER BY u.n) AS incoming
+        FROM (SELECT generate_subscripts(records, 1) EXCEPT SELECT unnest(settled)) AS u (n) GROUP BY 1 ORDER BY 1
+    LOOP
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(rest.instance), rest.incoming);
+    END LOOP;
+    RETURN cardinality(records);
+END $$;
+
+-- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
+-- their instances, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, types text[], contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    lines bigint[];
+    after bigint := 0;
+BEGIN
+    IF contexts IS NOT NULL THEN
+        lines := ARRAY(
+            SELECT l.id FROM unnest(contexts) AS c (context) CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@._inbox_line o
+                WHERE o.name = declared.name AND o.context_id = c.context AND o.has_incoming LIMIT 1) AS l);
+        PERFORM @extschema@._inbox_try_settle(declared, lines, at_most);
+        RETURN;
+    END IF;
+    WHILE at_most > 0 LOOP
+        SELECT array_agg(DISTINCT f.instance), max(f.instance) INTO lines, after
+        FROM (
+            SELECT m.instance FROM unnest(types) AS t (name) CROSS JOIN LATERAL (
+                SELECT o.instance FROM @extschema@._inbox_incoming_by_type o
+                WHERE o.message_type = t.name AND o.instance > after ORDER BY 1 LIMIT at_most) AS m
+            ORDER BY 1 LIMIT at_most) AS f;
+        EXIT WHEN lines IS NULL;
+        at_most := at_most - @extschema@._inbox_try_settle(declared, lines, at_most);
+    END LOOP;
 END $$;
 -- Housekeeping of instances and stored messages.
 -- Access: operator.
@@ -7746,12 +7902,14 @@ BEGIN
     RETURN size;
 END $$;
 
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer
--- has no order to keep, so the first of several copies counts, too.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
+-- Finds the valid messages of a batch. Of several with one key, only the first counts.
+--
+--     valid      their subscripts
+--     ordinary   those that a set-based step could take: small ones whose key occurs once. A plain consumer has no
+--                order to keep, so the first of several copies counts, too
+CREATE OR REPLACE FUNCTION @extschema@._inbox_valid_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
-    payloads bytea[], message_keys bytea[], headers jsonb[])
-RETURNS integer[]
+    payloads bytea[], message_keys bytea[], headers jsonb[], OUT valid integer[], OUT ordinary integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     positioned  boolean := @extschema@._inbox_has_positions(declared);
@@ -7759,21 +7917,21 @@ DECLARE
         SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type)
         WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
 BEGIN
-    RETURN ARRAY(
-        SELECT u.n
-        FROM (
-            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
-            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
-            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
-        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
-          AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
-          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]),
-              octet_length(headers[u.n]::text)) <= 1048576
-          AND CASE
-              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
-              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
-                  AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
-          END);
+    SELECT coalesce(array_agg(u.n), '{}'), coalesce(array_agg(u.n) FILTER (
+        WHERE (u.copies = 1 OR declared.name IS NULL) AND greatest(
+            0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)
+        ) <= 1048576), '{}')
+    INTO valid, ordinary
+    FROM (
+        SELECT min(n), count(*) FROM generate_subscripts(keys, 1) AS n
+        GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END OFFSET 0) AS u (n, copies)
+    WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
+      AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+      AND CASE
+          WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+          ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+              AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
+      END;
 END $$;
 
 -- Whether one of the selected messages is already stored under a different context. Such a resend can move the stored
@@ -7798,14 +7956,16 @@ END $$;
 -- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
 -- on. The results are subscripts.
 --
---     ordinary     the result of _inbox_ordinary_messages()
---     unknown      all messages without a claim or a record, which need an instance
+--     valid        a result of _inbox_valid_messages()
+--     ordinary     the other one
+--     unknown      the valid messages without a claim or a record, which need an instance. Those that are left to
+--                  single calls count, too: if such a call created its instance, it would lock that out of order
 --     stored       the messages of the first kind of contexts
 --     fresh        the new messages of the second kind
 --     duplicates   its other messages
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
-    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], valid integer[], ordinary integer[],
+    intent text, OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
@@ -7831,12 +7991,12 @@ BEGIN
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
-    IF cardinality(ordinary) < cardinality(keys) THEN
-        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
+    IF cardinality(valid) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(valid) AS n WHERE records[n] IS NULL);
     END IF;
     claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
     unknown := array_positions(claimed, false);
-    IF unknown = all_ns THEN
+    IF unknown = all_ns AND cardinality(ordinary) = cardinality(keys) THEN
         fresh := all_ns;
         RETURN;
     ELSIF @extschema@._inbox_any_changes_context(
@@ -7846,6 +8006,7 @@ BEGIN
     END IF;
     FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
         records[i] := NULL;
+        claimed[i] := NULL;
     END LOOP;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
         array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
@@ -7855,6 +8016,54 @@ BEGIN
             bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
         FROM unnest(all_ns) AS n
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
+END $$;
+
+-- Locks the instances of a batch of a sequence. At READ COMMITTED, a take spares the contexts for which it only has
+-- duplicates, or new messages that it can store as INCOMING.
+--
+--     unknown, duplicates   as in _inbox_classify_batch()
+--     fresh                 the same. Afterwards, it lacks the messages to store as INCOMING
+--     behind                those messages
+--     instances             for each message, its locked instance
+--     lines                 for each of the messages behind, its instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(
+    declared @extschema@.sequence_type, intent text, types text[], keys text[], contexts text[], positions bigint[],
+    unknown integer[], duplicates integer[], INOUT fresh integer[], OUT behind integer[], OUT instances bigint[],
+    OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    may_spare boolean := intent = 'take' AND NOT @extschema@._inbox_keeps_snapshot();
+    split     record;
+BEGIN
+    IF intent = 'put' THEN
+        instances := @extschema@._inbox_try_lock_batch(declared, contexts, unknown);
+        RETURN;
+    ELSIF unknown <> '{}' THEN
+        lines := @extschema@._inbox_find_instances(declared.name, contexts);
+    END IF;
+    IF may_spare AND array_remove(lines, NULL) <> '{}' THEN
+        split := @extschema@._inbox_find_behind_lines(declared, lines, types, keys, positions, fresh);
+        fresh := split.ns;
+        behind := split.behind;
+    END IF;
+    instances := @extschema@._inbox_lock_batch(
+        declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
+END $$;
+
+-- Counts a decision for the selected messages, and returns the results with false for each of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
+    declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    i integer;
+BEGIN
+    PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], decision, count(*))
+    FROM unnest(ns) AS n GROUP BY types[n];
+    FOREACH i IN ARRAY ns LOOP
+        results[i] := false;
+    END LOOP;
+    RETURN results;
 END $$;
 
 -- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
@@ -7868,30 +8077,39 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    ordinary integer[];
-    kinds    record;
-    plan     record;
-    i        integer;
+    checked record;
+    kinds   record;
+    locked  record;
+    behind  integer[];
+    plan    record;
+    i       integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
     IF @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
-    ordinary := @extschema@._inbox_ordinary_messages(
+    checked := @extschema@._inbox_valid_messages(
         declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
-    instances := CASE
-        WHEN declared.name IS NULL THEN NULL
-        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
-        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
-    END;
+    kinds := @extschema@._inbox_classify_batch(
+        declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
+    IF payloads IS NULL AND intent <> 'receive' THEN     -- a single call raises the error
+        kinds.fresh := NULL;
+    END IF;
+    IF declared.name IS NOT NULL THEN
+        locked := @extschema@._inbox_lock_contexts(
+            declared, intent, types, keys, contexts, positions, kinds.unknown, kinds.duplicates, kinds.fresh);
+        instances := locked.instances;
+        kinds.fresh := locked.fresh;
+        behind := locked.behind;
+    END IF;
     IF @extschema@._inbox_keeps_snapshot() THEN
         RETURN;
     END IF;
 
-    IF kinds.fresh IS NOT NULL AND (payloads IS NOT NULL OR intent = 'receive') THEN
+    IF kinds.fresh IS NOT NULL THEN
         plan := @extschema@._inbox_plan_batch(
-            declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+            declared, instances, types, positions, kinds.fresh, will_process => intent <> 'put',
+            may_store => intent <> 'receive', are_incoming => false);
         IF plan.ns IS NOT NULL
             AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states)
         THEN
@@ -7909,12 +8127,16 @@ BEGIN
             END LOOP;
         END IF;
     END IF;
+    IF behind IS NOT NULL THEN
+        IF @extschema@._inbox_store_incoming(
+            declared, aliases, types, keys, contexts, locked.lines, positions, labels, payloads, message_keys, headers,
+            behind)
+        THEN
+            results := @extschema@._inbox_decline_all(declared, types, behind, 'buffered', results);
+        END IF;
+    END IF;
     IF kinds.duplicates IS NOT NULL THEN
-        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*))
-        FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
-        FOREACH i IN ARRAY kinds.duplicates LOOP
-            results[i] := false;
-        END LOOP;
+        results := @extschema@._inbox_decline_all(declared, types, kinds.duplicates, 'duplicate', results);
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
         FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP

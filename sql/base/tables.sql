@@ -7,7 +7,7 @@
 --     none            none               is unknown, or its claim was given back
 --     not processed   none               was claimed with inbox_claim()
 --     not processed   WAITING or READY   waits for its predecessors, or for a consumer
---     not processed   INCOMING           was put while its instance was locked, and has no place yet
+--     not processed   INCOMING           was stored without its instance's lock, and has no place yet
 --     processed       none               was processed
 --     processed       SKIPPED            was skipped by an operator. Either row can expire first
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at

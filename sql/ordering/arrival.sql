@@ -163,7 +163,7 @@ END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(
-    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
+    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -197,7 +197,7 @@ BEGIN
                             ORDER BY 1 LIMIT 1)
                         ELSE o.last_failed
                     END IS NOT NULL
-                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND (are_incoming OR NOT o.has_incoming)
                 LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
         WHERE p.holds_back OR NOT will_process;
 END $$;

@@ -16,24 +16,31 @@ END $$;
 
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
 -- the selected messages need. Returns the instance of each message, or NULL.
+--
+--     instances   the result of _inbox_find_instances(), or NULL if no message is selected
+--     spared      the messages that need no lock. Their instance is NULL in the result
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
-    declared @extschema@.sequence_type, contexts text[], ns integer[])
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[], spared integer[])
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     needs_all boolean := declared.ordering <> 'arrival';
-    instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
+    subscript integer;
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
     ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
         RETURN instances;
     END IF;
+    FOREACH subscript IN ARRAY coalesce(spared, '{}') LOOP
+        contexts[subscript] := NULL;
+    END LOOP;
     RETURN ARRAY(
         WITH locked AS MATERIALIZED (
             SELECT c.members, (
                 SELECT i.id FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN')
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN' OR (
+                    SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1))
                 FOR NO KEY UPDATE) AS instance
             FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members
                 FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
@@ -245,6 +252,27 @@ BEGIN
     RETURN coalesce(ns, '{}');
 END $$;
 
+-- Writes the records of the selected messages, unless their state is PROCESSED. Expects their claims.
+--
+--     are_due   whether those that do not wait get a due time
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_records(
+    types text[], keys text[], instances bigint[], labels text[], payloads bytea[], message_keys bytea[],
+    all_headers jsonb[], ns integer[], states text[], places bigint[], are_due boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    INSERT INTO @extschema@.sequenced_message
+        (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
+         payload, message_key, headers, label, is_tombstone)
+    SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state,
+        CASE WHEN are_due AND p.state <> 'WAITING' THEN now END, now,
+        payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
+    FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
+        ORDER BY u.n) AS p;
+END $$;
+
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all. Expects the
 -- instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
@@ -253,18 +281,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now  timestamptz := clock_timestamp();
-    due  timestamptz := CASE WHEN declared.ordering IS DISTINCT FROM 'conditions' THEN now END;     -- of a sure head
-    used record;
+    are_heads boolean := declared.ordering IS DISTINCT FROM 'conditions';     -- the READY ones, for sure
+    used      record;
 BEGIN
     IF 'PROCESSED' <> ANY (states) THEN
-        INSERT INTO @extschema@.sequenced_message
-            (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
-             payload, message_key, headers, label, is_tombstone)
-        SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state, CASE p.state WHEN 'READY' THEN due END, now,
-            payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
-        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
-            ORDER BY u.n) AS p;
+        PERFORM @extschema@._inbox_insert_records(
+            types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_heads);
     END IF;
     SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
         coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
@@ -275,7 +297,7 @@ BEGIN
             declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
         PERFORM @extschema@._inbox_notify(used.ready);
     END IF;
-    IF due IS NULL AND used.ready IS NOT NULL THEN
+    IF NOT are_heads AND used.ready IS NOT NULL THEN
         PERFORM @extschema@._inbox_promote_heads(ARRAY(SELECT DISTINCT unnest(used.ready)));
     END IF;
 END $$;

@@ -275,23 +275,25 @@ END $$;
 --     fresh          the subscripts of the new messages
 --     will_process   whether the caller runs those that may run
 --     may_store      whether the plan may have messages that must be stored
+--     are_incoming   whether they are the first INCOMING ones of their instances. No other message may pass those
 --     ns             the subscripts of the planned messages
 --     states         for each of them: PROCESSED, READY or WAITING
 --     places         for each of them, its place
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
-    will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
+    will_process boolean, may_store boolean, are_incoming boolean, OUT ns integer[], OUT states text[],
+    OUT places bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
     FROM (
-        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process, are_incoming)
         WHERE declared.ordering = 'arrival'
         UNION ALL
         SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
         WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process, are_incoming)
         WHERE declared.ordering = 'position'
         UNION ALL
         SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL

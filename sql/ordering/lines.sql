@@ -33,7 +33,7 @@ SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at F
 WHERE (m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) IS TRUE;
 
 CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
-SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
+SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival, m.message_type, m.position
 FROM @extschema@.sequenced_message m
 WHERE (m.state = 'INCOMING') IS TRUE;
 

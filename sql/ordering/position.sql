@@ -266,7 +266,7 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    instances bigint[], positions bigint[], ns integer[], will_process boolean)
+    instances bigint[], positions bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -282,8 +282,10 @@ BEGIN
             SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}'
                 AND CASE
                 WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
-                ELSE NOT l.has_incoming
-                    AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                ELSE (are_incoming OR NOT l.has_incoming)
+                    AND coalesce(     -- if nothing has a place yet, the context may still start anywhere
+                        positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped),
+                        are_incoming AND positions[c.ns[1]] = l.next_position)
                     AND (positions[c.ns[1]] > l.next_position
                         OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
             END AS fits

@@ -36,12 +36,14 @@ BEGIN
     RETURN size;
 END $$;
 
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer
--- has no order to keep, so the first of several copies counts, too.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
+-- Finds the valid messages of a batch. Of several with one key, only the first counts.
+--
+--     valid      their subscripts
+--     ordinary   those that a set-based step could take: small ones whose key occurs once. A plain consumer has no
+--                order to keep, so the first of several copies counts, too
+CREATE OR REPLACE FUNCTION @extschema@._inbox_valid_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
-    payloads bytea[], message_keys bytea[], headers jsonb[])
-RETURNS integer[]
+    payloads bytea[], message_keys bytea[], headers jsonb[], OUT valid integer[], OUT ordinary integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     positioned  boolean := @extschema@._inbox_has_positions(declared);
@@ -49,21 +51,21 @@ DECLARE
         SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type)
         WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
 BEGIN
-    RETURN ARRAY(
-        SELECT u.n
-        FROM (
-            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
-            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
-            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
-        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
-          AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
-          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]),
-              octet_length(headers[u.n]::text)) <= 1048576
-          AND CASE
-              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
-              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
-                  AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
-          END);
+    SELECT coalesce(array_agg(u.n), '{}'), coalesce(array_agg(u.n) FILTER (
+        WHERE (u.copies = 1 OR declared.name IS NULL) AND greatest(
+            0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)
+        ) <= 1048576), '{}')
+    INTO valid, ordinary
+    FROM (
+        SELECT min(n), count(*) FROM generate_subscripts(keys, 1) AS n
+        GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END OFFSET 0) AS u (n, copies)
+    WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
+      AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+      AND CASE
+          WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+          ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+              AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
+      END;
 END $$;
 
 -- Whether one of the selected messages is already stored under a different context. Such a resend can move the stored
@@ -88,14 +90,16 @@ END $$;
 -- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
 -- on. The results are subscripts.
 --
---     ordinary     the result of _inbox_ordinary_messages()
---     unknown      all messages without a claim or a record, which need an instance
+--     valid        a result of _inbox_valid_messages()
+--     ordinary     the other one
+--     unknown      the valid messages without a claim or a record, which need an instance. Those that are left to
+--                  single calls count, too: if such a call created its instance, it would lock that out of order
 --     stored       the messages of the first kind of contexts
 --     fresh        the new messages of the second kind
 --     duplicates   its other messages
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
-    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], valid integer[], ordinary integer[],
+    intent text, OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
@@ -121,12 +125,12 @@ BEGIN
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
-    IF cardinality(ordinary) < cardinality(keys) THEN
-        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
+    IF cardinality(valid) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(valid) AS n WHERE records[n] IS NULL);
     END IF;
     claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
     unknown := array_positions(claimed, false);
-    IF unknown = all_ns THEN
+    IF unknown = all_ns AND cardinality(ordinary) = cardinality(keys) THEN
         fresh := all_ns;
         RETURN;
     ELSIF @extschema@._inbox_any_changes_context(
@@ -136,6 +140,7 @@ BEGIN
     END IF;
     FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
         records[i] := NULL;
+        claimed[i] := NULL;
     END LOOP;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
         array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
@@ -145,6 +150,54 @@ BEGIN
             bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
         FROM unnest(all_ns) AS n
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
+END $$;
+
+-- Locks the instances of a batch of a sequence. At READ COMMITTED, a take spares the contexts for which it only has
+-- duplicates, or new messages that it can store as INCOMING.
+--
+--     unknown, duplicates   as in _inbox_classify_batch()
+--     fresh                 the same. Afterwards, it lacks the messages to store as INCOMING
+--     behind                those messages
+--     instances             for each message, its locked instance
+--     lines                 for each of the messages behind, its instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(
+    declared @extschema@.sequence_type, intent text, types text[], keys text[], contexts text[], positions bigint[],
+    unknown integer[], duplicates integer[], INOUT fresh integer[], OUT behind integer[], OUT instances bigint[],
+    OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    may_spare boolean := intent = 'take' AND NOT @extschema@._inbox_keeps_snapshot();
+    split     record;
+BEGIN
+    IF intent = 'put' THEN
+        instances := @extschema@._inbox_try_lock_batch(declared, contexts, unknown);
+        RETURN;
+    ELSIF unknown <> '{}' THEN
+        lines := @extschema@._inbox_find_instances(declared.name, contexts);
+    END IF;
+    IF may_spare AND array_remove(lines, NULL) <> '{}' THEN
+        split := @extschema@._inbox_find_behind_lines(declared, lines, types, keys, positions, fresh);
+        fresh := split.ns;
+        behind := split.behind;
+    END IF;
+    instances := @extschema@._inbox_lock_batch(
+        declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
+END $$;
+
+-- Counts a decision for the selected messages, and returns the results with false for each of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
+    declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    i integer;
+BEGIN
+    PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], decision, count(*))
+    FROM unnest(ns) AS n GROUP BY types[n];
+    FOREACH i IN ARRAY ns LOOP
+        results[i] := false;
+    END LOOP;
+    RETURN results;
 END $$;
 
 -- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
@@ -158,30 +211,39 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    ordinary integer[];
-    kinds    record;
-    plan     record;
-    i        integer;
+    checked record;
+    kinds   record;
+    locked  record;
+    behind  integer[];
+    plan    record;
+    i       integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
     IF @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
-    ordinary := @extschema@._inbox_ordinary_messages(
+    checked := @extschema@._inbox_valid_messages(
         declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
-    instances := CASE
-        WHEN declared.name IS NULL THEN NULL
-        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
-        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
-    END;
+    kinds := @extschema@._inbox_classify_batch(
+        declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
+    IF payloads IS NULL AND intent <> 'receive' THEN     -- a single call raises the error
+        kinds.fresh := NULL;
+    END IF;
+    IF declared.name IS NOT NULL THEN
+        locked := @extschema@._inbox_lock_contexts(
+            declared, intent, types, keys, contexts, positions, kinds.unknown, kinds.duplicates, kinds.fresh);
+        instances := locked.instances;
+        kinds.fresh := locked.fresh;
+        behind := locked.behind;
+    END IF;
     IF @extschema@._inbox_keeps_snapshot() THEN
         RETURN;
     END IF;
 
-    IF kinds.fresh IS NOT NULL AND (payloads IS NOT NULL OR intent = 'receive') THEN
+    IF kinds.fresh IS NOT NULL THEN
         plan := @extschema@._inbox_plan_batch(
-            declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+            declared, instances, types, positions, kinds.fresh, will_process => intent <> 'put',
+            may_store => intent <> 'receive', are_incoming => false);
         IF plan.ns IS NOT NULL
             AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states)
         THEN
@@ -199,12 +261,16 @@ BEGIN
             END LOOP;
         END IF;
     END IF;
+    IF behind IS NOT NULL THEN
+        IF @extschema@._inbox_store_incoming(
+            declared, aliases, types, keys, contexts, locked.lines, positions, labels, payloads, message_keys, headers,
+            behind)
+        THEN
+            results := @extschema@._inbox_decline_all(declared, types, behind, 'buffered', results);
+        END IF;
+    END IF;
     IF kinds.duplicates IS NOT NULL THEN
-        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*))
-        FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
-        FOREACH i IN ARRAY kinds.duplicates LOOP
-            results[i] := false;
-        END LOOP;
+        results := @extschema@._inbox_decline_all(declared, types, kinds.duplicates, 'duplicate', results);
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
         FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP

@@ -40,6 +40,18 @@ SELECT count(*) AS single_calls FROM pg_stat_xact_user_functions WHERE funcname 
 SELECT inbox_take_batch('ba_line', '{11,11,12}', '{k,k,l}', '{p,p,p}'), inbox_done();
 SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = '_inbox_deliver';
 COMMIT;
+-- As from Kafka: several messages of each context, and some contexts have a retry or a backlog. Polls settle them as a set, too.
+BEGIN;
+SELECT inbox_record_failure(consumer, 'f1', 'f', 'p', "position" => 1, backoff => '0'), inbox_put(consumer, 'g1', 'g', 'p', "position" => 1)
+FROM unnest('{ba_line,ba_numbers}'::text[]) AS consumer;
+CREATE VIEW single_steps AS SELECT sum(calls) AS calls FROM pg_stat_xact_user_functions WHERE funcname IN ('_inbox_deliver', '_inbox_settle');
+SELECT coalesce(calls, 0) AS before FROM single_steps \gset
+SELECT inbox_take_batch(consumer, '{f2,h1,g2,f3,h2,g3}', '{f,h,g,f,h,g}', '{p,p,p,p,p,p}', positions => '{2,1,2,3,2,3}'),
+    inbox_take_batch(consumer, '{f4,h3}', '{f,h}', '{p,p}', positions => '{4,3}'), inbox_take_batch(consumer, '{g1}', '{g}', positions => '{1}')
+FROM unnest('{ba_line,ba_numbers}'::text[]) AS consumer;
+SELECT take_polled('ba_line'), take_polled('ba_numbers');
+SELECT coalesce(calls, 0) - :before AS single_steps FROM single_steps;
+ROLLBACK;
 -- Only the messages at the front of a line are a run.
 BEGIN;
 SELECT inbox_put_batch('ba_line', '{r1,r2,r3,r4}', '{r,r,r,r}', '{p,p,p,p}');

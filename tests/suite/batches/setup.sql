@@ -49,11 +49,23 @@ UNION ALL SELECT 'order ' || string_agg(m.idempotence_id, ' ' ORDER BY m.positio
     FROM sequenced_message m WHERE m.sequence_instance_id IS NOT NULL GROUP BY m.sequence_instance_id
 UNION ALL SELECT 'needs inbox_done()' FROM pg_cursors WHERE is_holdable;
 
+-- A batch may leave it to the next poll to give a stored message its place. This does so, and rolls that back.
+CREATE FUNCTION test.settled_state(OUT facts text[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM _inbox_settle_some(s, _inbox_due_types(ARRAY[s.name]), NULL, 10000) FROM sequence_type s
+    WHERE s.name IN (SELECT name FROM sequence_instance);
+    facts := ARRAY(SELECT format('%s x %s', count(*), fact) FROM test.state GROUP BY fact);
+    RAISE SQLSTATE 'UNDO0';
+EXCEPTION
+    WHEN SQLSTATE 'UNDO0' THEN NULL;
+END $$;
+
 CREATE FUNCTION test.outcome(results text[]) RETURNS SETOF text
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
         SELECT format('result %s %s', n, CASE WHEN r LIKE '{%' THEN test.describe(r::jsonb) ELSE r END)
         FROM unnest(results) WITH ORDINALITY AS given (r, n);
-    RETURN QUERY SELECT format('%s x %s', count(*), fact) FROM test.state GROUP BY fact;
+    RETURN QUERY SELECT unnest(test.settled_state());
 END $$;
