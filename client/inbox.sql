@@ -375,9 +375,11 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_find_runs(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_find_runs(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_records(sequence_type, bigint[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_insert_records(text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], big'
         'int[], boolean)']),
@@ -485,8 +487,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_lack_position(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reuses_id(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_reused_id(text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_duplicate(sequence_type, text, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_releasable(sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_follows_stored(sequence_type, sequence_instance, bigint)']),
@@ -528,7 +532,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_admit_plain(text, sequenced_message, bytea, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_failed_meanwhile()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_put_incoming(sequence_type, bigint, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_put_incoming(sequence_type, bigint, text, sequenced_message, bytea, text[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_admit_to_context(text, sequence_type, sequence_instance, text, sequenced_message, bytea, text[], b'
         'oolean)']),
@@ -4287,7 +4292,9 @@ BEGIN
         -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
         AND NOT @extschema@._inbox_insert_claim(
             declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
-            CASE WHEN message.rejected THEN 'claimed' ELSE 'stored' END)
+            CASE WHEN message.rejected OR declared.ordering = 'position' AND message.position IS NULL
+                THEN 'claimed' ELSE 'stored'
+            END)
     THEN
         RETURN false;
     END IF;
@@ -4735,34 +4742,88 @@ BEGIN
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, as far as is known. A real duplicate would have its
--- position there. Otherwise, two messages have one id, and the context would wait for ever. Raises an error if that is
--- certain, and returns a reason if it is possible.
---
---     first_context   the context in which it was first received, or NULL if that is unknown
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    context text, first_context text)
-RETURNS text
+-- Whether an instance may have a message that has run or was skipped without using its position: one that inbox_claim()
+-- has claimed, or that an operator has forced without a position. The claim of such a message knows its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_lack_position(declared @extschema@.sequence_type, line bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_is_recording(declared)
-        OR @extschema@._inbox_position_conflict(
-            declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+    -- In a stream, no other claim knows its instance. Elsewhere all do, so there are more of them than used positions.
+    RETURN @extschema@._inbox_is_stream(declared.ordering, declared.required_types) OR (
+        SELECT (SELECT count(*) FROM @extschema@._inbox_retained c WHERE c.instance = i.id)
+            - (SELECT count(*) FROM @extschema@.sequenced_message m
+               WHERE m.sequence_instance_id = i.id AND m.state IN ('INCOMING', 'WAITING', 'READY'))
+            > (SELECT coalesce(sum(upper(r) - lower(r)), 0) FROM unnest(
+                multirange(int8range(1, i.next_position)) - i.skipped_positions
+                    + @extschema@._inbox_decode_ranges(i.processed_ahead)) AS r)
+        FROM @extschema@.sequence_instance i WHERE i.id = line);
+END $$;
+
+-- Whether a delivery only shares its id with a message that is claimed or stored. Dropping it as a duplicate would
+-- leave a gap, and its context would wait for ever. It is so if its position is still free: that of a true redelivery
+-- is taken or has passed. This takes no lock, so it reads the record before the instance:
+--
+--     1. A reads the instance, whose next position is that of the redelivery.
+--     2. B hands out the stored message, which deletes its record and moves the instance on, and commits.
+--     3. A finds no record at that position, and would refuse a true redelivery.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reuses_id(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    known record;
+    here  @extschema@.sequence_instance;
+BEGIN
+    IF declared.ordering IS DISTINCT FROM 'position' OR @extschema@._inbox_is_position(message.position) IS NOT TRUE
+        OR @extschema@._inbox_is_recording(declared)
     THEN
-        RETURN NULL;
-    ELSIF first_context IS NOT NULL OR instance.id IS NULL
-        OR instance.next_position = 1 AND instance.processed_ahead = '{}'
-    THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
-                @extschema@._inbox_shorten(message.idempotence_id)),
-            format('One was received in %s, the other one has position %s in context "%s".',
-                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
-                message.position, @extschema@._inbox_shorten(context)),
-            'Use ids that are unique for each message type.');
+        RETURN false;
     END IF;
-    RETURN format('a message with this id was received, but not at position %s', message.position);
+    SELECT m.sequence_instance_id AS instance, m.position INTO known FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+    IF known.instance = here.id AND (known.position <> message.position) IS NOT TRUE
+        OR @extschema@._inbox_position_conflict(declared, here, type, key, message.position) IS NOT NULL
+    THEN
+        RETURN false;
+    ELSIF known.instance IS NOT NULL THEN
+        RETURN true;
+    ELSIF @extschema@._inbox_claiming_instance(type, key) = here.id THEN
+        RETURN NOT @extschema@._inbox_may_lack_position(declared, here.id);
+    END IF;
+    -- If it is only known without a context or under a former type, it has run before it had a position here.
+    RETURN @extschema@._inbox_is_claimed(declared, type, key);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_reused_id(context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first         bigint := coalesce(
+        @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id),
+        @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    first_context text := (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = first);
+BEGIN
+    PERFORM @extschema@._inbox_raise_invalid(
+        format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
+            @extschema@._inbox_shorten(message.idempotence_id)),
+        format('One was received %s, the other one has position %s in context "%s".',
+            coalesce('in context "' || @extschema@._inbox_shorten(first_context) || '"', 'earlier'),
+            message.position, @extschema@._inbox_shorten(context)),
+        'Use ids that are unique for each message type.');
+END $$;
+
+-- Raises an error if a duplicate is a different message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_reuses_id(declared, context, message) THEN
+        PERFORM @extschema@._inbox_raise_reused_id(context, message);
+    END IF;
 END $$;
 
 -- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
@@ -5964,16 +6025,14 @@ BEGIN
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;
+    PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
     instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
     SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
     IF first_context IS DISTINCT FROM context THEN
         SELECT i.* INTO here FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context;
         instance := coalesce(instance, here.id);
-        IF declared.ordering = 'position' THEN
-            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
-        END IF;
-        reason := coalesce('the message was received in context "' || first_context || '"', reason);
+        reason := 'the message was received in context "' || first_context || '"';
     END IF;
     released := @extschema@._inbox_stores(instance, 'READY');
 END $$;
@@ -6111,14 +6170,15 @@ END $$;
 -- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
 -- With position ordering, they must have the next positions.
 --
+--     positions    those that the batch gives them, which must be the stored ones. NULL with arrival ordering
 --     ns           afterwards only has the messages of those contexts
 --     records      the ids of their records
 --     successors   the records that the runs release
 --     released     the instance of each of those
 --     complete     the lines that the runs leave empty
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
-    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
-    OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
@@ -6143,7 +6203,8 @@ BEGIN
         -- only to notice it.
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
-                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
+                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]
+                  AND (m.position <> positions[c.ns[m.rank]]) IS NOT TRUE) AS matches,
                 count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
@@ -6194,7 +6255,7 @@ END $$;
 -- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
 -- taken. Expects the instances to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
-    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[], ns integer[])
 RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6220,7 +6281,9 @@ BEGIN
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
     ELSE
-        runs := @extschema@._inbox_find_runs(declared, instances, types, keys, ns);
+        runs := @extschema@._inbox_find_runs(
+            declared, instances, types, keys, CASE WHEN @extschema@._inbox_has_positions(declared) THEN positions END,
+            ns);
         ns := runs.ns;
         passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
         PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
@@ -6989,8 +7052,8 @@ BEGIN
             format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(owner)),
             'A message type belongs to one sequence at most.',
             'Give each sequence its own type names, or declare streams without types.');
-    ELSIF is_duplicate AND message.position >= 1 THEN     -- only a position shows that the claim is of another message
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
+    ELSIF is_duplicate THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
     END IF;
 END $$;
 
@@ -7025,13 +7088,17 @@ DECLARE
     has_payload  boolean := @extschema@._inbox_has_payload(payload, message.is_tombstone);
     is_bound     boolean := @extschema@._inbox_bind_id(declared, context, message.label, message.idempotence_id);
     copy         record;
+    reuses_id    boolean := false;
     is_declared  boolean;
     is_duplicate boolean;
     substitute   text;
 BEGIN
     IF is_bound THEN     -- otherwise, a record with this id is of another message
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
-        stored := copy.stored;
+        -- Without a payload, the caller can only mean the stored message.
+        reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
+            AND @extschema@._inbox_reuses_id(declared, context, message);
+        stored := CASE WHEN NOT reuses_id THEN copy.stored END;
         IF stored IS NOT NULL AND NOT copy.yields THEN
             IF copy.is_dead AND has_payload THEN
                 PERFORM @extschema@._inbox_note_resend(stored, payload);
@@ -7045,11 +7112,14 @@ BEGIN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
     END IF;
     is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
-    is_duplicate := @extschema@._inbox_sort_out_duplicate(
+    is_duplicate := reuses_id OR @extschema@._inbox_sort_out_duplicate(
         intent, declared, context, message, has_payload, claim_names, is_declared);
 
     BEGIN
         finding := 'unidentified';
+        IF reuses_id THEN
+            PERFORM @extschema@._inbox_raise_reused_id(context, message);
+        END IF;
         PERFORM @extschema@._inbox_check_identity(declared, context, message, is_bound, is_duplicate);
         finding := 'invalid';
         IF NOT is_duplicate AND context IS NOT NULL THEN
@@ -7180,14 +7250,15 @@ END $$;
 -- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
 -- and the next transaction that has the lock gives it its place. Takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
-    declared @extschema@.sequence_type, instance bigint, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[])
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
 RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT @extschema@._inbox_claim_delivery(
         declared, instance, declared.name, claim_names, message.idempotence_id, true)
     THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
         RETURN 'duplicate';
     ELSIF @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id) IS NOT NULL THEN
         PERFORM @extschema@._inbox_raise_failed_meanwhile();
@@ -7211,13 +7282,13 @@ DECLARE
     verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
     ignored bigint;     -- PERFORM would be a statement for the executor
 BEGIN
-    IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
-        -- This raises an error if the claim is of a different message.
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
-    END IF;
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
         declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
     THEN
+        -- A failure screens it again instead. A rejected resend is dropped for the dead letter that it already has.
+        IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
+            PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+        END IF;
         IF intent <> 'take' THEN     -- the line that was opened for it may be empty
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
         END IF;
@@ -7256,7 +7327,8 @@ BEGIN
     IF intent = 'put' AND NOT may_replace THEN
         lock := @extschema@._inbox_try_lock_context(declared, context);
         IF lock.is_busy THEN
-            RETURN @extschema@._inbox_put_incoming(declared, (lock.instance).id, message, payload, claim_names);
+            RETURN @extschema@._inbox_put_incoming(
+                declared, (lock.instance).id, context, message, payload, claim_names);
         END IF;
         instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN
@@ -7522,16 +7594,17 @@ BEGIN
                 WHEN f.for_all_types THEN NOT is_untyped
                 ELSE f.message_type = message.label AND f.message_type <> type
             END) AS has_former_name,
-        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
-            AS is_stored,
+        (SELECT (m.position <> message.position) IS TRUE FROM @extschema@.sequenced_message m
+         WHERE m.message_type = type AND m.idempotence_id = key ORDER BY m.sequence_instance_id IS NULL LIMIT 1)
+            AS is_stored_elsewhere,     -- at another position. NULL if it has no record
         l.id AS instance, l.next_position, l.state IS NOT DISTINCT FROM 'OPEN' AS is_open,
         l.is_empty IS NOT FALSE AS is_empty
     INTO facts
     FROM (SELECT) AS one LEFT JOIN @extschema@._inbox_line l ON l.name = declared.name AND l.context_id = context;
 
-    IF NOT facts.is_declared OR facts.is_paused THEN
+    IF NOT facts.is_declared OR facts.is_paused OR facts.is_stored_elsewhere THEN
         RETURN 'undecided';
-    ELSIF facts.is_stored THEN
+    ELSIF facts.is_stored_elsewhere IS NOT NULL THEN
         RETURN CASE
             WHEN intent = 'take' AND @extschema@._inbox_take_head(declared, context, type, key) THEN 'handed_out'
             ELSE 'undecided'
@@ -8139,7 +8212,8 @@ BEGIN
         results := @extschema@._inbox_decline_all(declared, types, kinds.duplicates, 'duplicate', results);
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
-        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, positions, kinds.stored)
+        LOOP
             results[i] := true;
         END LOOP;
     END IF;

@@ -184,16 +184,14 @@ BEGIN
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;
+    PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
     instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
     SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
     IF first_context IS DISTINCT FROM context THEN
         SELECT i.* INTO here FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context;
         instance := coalesce(instance, here.id);
-        IF declared.ordering = 'position' THEN
-            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
-        END IF;
-        reason := coalesce('the message was received in context "' || first_context || '"', reason);
+        reason := 'the message was received in context "' || first_context || '"';
     END IF;
     released := @extschema@._inbox_stores(instance, 'READY');
 END $$;

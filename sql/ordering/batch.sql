@@ -132,14 +132,15 @@ END $$;
 -- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
 -- With position ordering, they must have the next positions.
 --
+--     positions    those that the batch gives them, which must be the stored ones. NULL with arrival ordering
 --     ns           afterwards only has the messages of those contexts
 --     records      the ids of their records
 --     successors   the records that the runs release
 --     released     the instance of each of those
 --     complete     the lines that the runs leave empty
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
-    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
-    OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
@@ -164,7 +165,8 @@ BEGIN
         -- only to notice it.
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
-                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
+                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]
+                  AND (m.position <> positions[c.ns[m.rank]]) IS NOT TRUE) AS matches,
                 count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
@@ -215,7 +217,7 @@ END $$;
 -- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
 -- taken. Expects the instances to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
-    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[], ns integer[])
 RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -241,7 +243,9 @@ BEGIN
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
     ELSE
-        runs := @extschema@._inbox_find_runs(declared, instances, types, keys, ns);
+        runs := @extschema@._inbox_find_runs(
+            declared, instances, types, keys, CASE WHEN @extschema@._inbox_has_positions(declared) THEN positions END,
+            ns);
         ns := runs.ns;
         passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
         PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);

@@ -120,34 +120,88 @@ BEGIN
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, as far as is known. A real duplicate would have its
--- position there. Otherwise, two messages have one id, and the context would wait for ever. Raises an error if that is
--- certain, and returns a reason if it is possible.
---
---     first_context   the context in which it was first received, or NULL if that is unknown
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    context text, first_context text)
-RETURNS text
+-- Whether an instance may have a message that has run or was skipped without using its position: one that inbox_claim()
+-- has claimed, or that an operator has forced without a position. The claim of such a message knows its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_lack_position(declared @extschema@.sequence_type, line bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_is_recording(declared)
-        OR @extschema@._inbox_position_conflict(
-            declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+    -- In a stream, no other claim knows its instance. Elsewhere all do, so there are more of them than used positions.
+    RETURN @extschema@._inbox_is_stream(declared.ordering, declared.required_types) OR (
+        SELECT (SELECT count(*) FROM @extschema@._inbox_retained c WHERE c.instance = i.id)
+            - (SELECT count(*) FROM @extschema@.sequenced_message m
+               WHERE m.sequence_instance_id = i.id AND m.state IN ('INCOMING', 'WAITING', 'READY'))
+            > (SELECT coalesce(sum(upper(r) - lower(r)), 0) FROM unnest(
+                multirange(int8range(1, i.next_position)) - i.skipped_positions
+                    + @extschema@._inbox_decode_ranges(i.processed_ahead)) AS r)
+        FROM @extschema@.sequence_instance i WHERE i.id = line);
+END $$;
+
+-- Whether a delivery only shares its id with a message that is claimed or stored. Dropping it as a duplicate would
+-- leave a gap, and its context would wait for ever. It is so if its position is still free: that of a true redelivery
+-- is taken or has passed. This takes no lock, so it reads the record before the instance:
+--
+--     1. A reads the instance, whose next position is that of the redelivery.
+--     2. B hands out the stored message, which deletes its record and moves the instance on, and commits.
+--     3. A finds no record at that position, and would refuse a true redelivery.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reuses_id(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    known record;
+    here  @extschema@.sequence_instance;
+BEGIN
+    IF declared.ordering IS DISTINCT FROM 'position' OR @extschema@._inbox_is_position(message.position) IS NOT TRUE
+        OR @extschema@._inbox_is_recording(declared)
     THEN
-        RETURN NULL;
-    ELSIF first_context IS NOT NULL OR instance.id IS NULL
-        OR instance.next_position = 1 AND instance.processed_ahead = '{}'
-    THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
-                @extschema@._inbox_shorten(message.idempotence_id)),
-            format('One was received in %s, the other one has position %s in context "%s".',
-                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
-                message.position, @extschema@._inbox_shorten(context)),
-            'Use ids that are unique for each message type.');
+        RETURN false;
     END IF;
-    RETURN format('a message with this id was received, but not at position %s', message.position);
+    SELECT m.sequence_instance_id AS instance, m.position INTO known FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+    IF known.instance = here.id AND (known.position <> message.position) IS NOT TRUE
+        OR @extschema@._inbox_position_conflict(declared, here, type, key, message.position) IS NOT NULL
+    THEN
+        RETURN false;
+    ELSIF known.instance IS NOT NULL THEN
+        RETURN true;
+    ELSIF @extschema@._inbox_claiming_instance(type, key) = here.id THEN
+        RETURN NOT @extschema@._inbox_may_lack_position(declared, here.id);
+    END IF;
+    -- If it is only known without a context or under a former type, it has run before it had a position here.
+    RETURN @extschema@._inbox_is_claimed(declared, type, key);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_reused_id(context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first         bigint := coalesce(
+        @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id),
+        @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    first_context text := (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = first);
+BEGIN
+    PERFORM @extschema@._inbox_raise_invalid(
+        format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
+            @extschema@._inbox_shorten(message.idempotence_id)),
+        format('One was received %s, the other one has position %s in context "%s".',
+            coalesce('in context "' || @extschema@._inbox_shorten(first_context) || '"', 'earlier'),
+            message.position, @extschema@._inbox_shorten(context)),
+        'Use ids that are unique for each message type.');
+END $$;
+
+-- Raises an error if a duplicate is a different message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_reuses_id(declared, context, message) THEN
+        PERFORM @extschema@._inbox_raise_reused_id(context, message);
+    END IF;
 END $$;
 
 -- Moves next_position past the position that was just processed, and past all finished positions that follow it. A

@@ -164,7 +164,9 @@ BEGIN
         -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
         AND NOT @extschema@._inbox_insert_claim(
             declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
-            CASE WHEN message.rejected THEN 'claimed' ELSE 'stored' END)
+            CASE WHEN message.rejected OR declared.ordering = 'position' AND message.position IS NULL
+                THEN 'claimed' ELSE 'stored'
+            END)
     THEN
         RETURN false;
     END IF;

@@ -273,7 +273,8 @@ BEGIN
         results := @extschema@._inbox_decline_all(declared, types, kinds.duplicates, 'duplicate', results);
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
-        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, positions, kinds.stored)
+        LOOP
             results[i] := true;
         END LOOP;
     END IF;

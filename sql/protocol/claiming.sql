@@ -103,14 +103,15 @@ END $$;
 -- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
 -- and the next transaction that has the lock gives it its place. Takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
-    declared @extschema@.sequence_type, instance bigint, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[])
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
 RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT @extschema@._inbox_claim_delivery(
         declared, instance, declared.name, claim_names, message.idempotence_id, true)
     THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
         RETURN 'duplicate';
     ELSIF @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id) IS NOT NULL THEN
         PERFORM @extschema@._inbox_raise_failed_meanwhile();
@@ -134,13 +135,13 @@ DECLARE
     verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
     ignored bigint;     -- PERFORM would be a statement for the executor
 BEGIN
-    IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
-        -- This raises an error if the claim is of a different message.
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
-    END IF;
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
         declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
     THEN
+        -- A failure screens it again instead. A rejected resend is dropped for the dead letter that it already has.
+        IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
+            PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+        END IF;
         IF intent <> 'take' THEN     -- the line that was opened for it may be empty
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
         END IF;
@@ -179,7 +180,8 @@ BEGIN
     IF intent = 'put' AND NOT may_replace THEN
         lock := @extschema@._inbox_try_lock_context(declared, context);
         IF lock.is_busy THEN
-            RETURN @extschema@._inbox_put_incoming(declared, (lock.instance).id, message, payload, claim_names);
+            RETURN @extschema@._inbox_put_incoming(
+                declared, (lock.instance).id, context, message, payload, claim_names);
         END IF;
         instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN

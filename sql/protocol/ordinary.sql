@@ -147,16 +147,17 @@ BEGIN
                 WHEN f.for_all_types THEN NOT is_untyped
                 ELSE f.message_type = message.label AND f.message_type <> type
             END) AS has_former_name,
-        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
-            AS is_stored,
+        (SELECT (m.position <> message.position) IS TRUE FROM @extschema@.sequenced_message m
+         WHERE m.message_type = type AND m.idempotence_id = key ORDER BY m.sequence_instance_id IS NULL LIMIT 1)
+            AS is_stored_elsewhere,     -- at another position. NULL if it has no record
         l.id AS instance, l.next_position, l.state IS NOT DISTINCT FROM 'OPEN' AS is_open,
         l.is_empty IS NOT FALSE AS is_empty
     INTO facts
     FROM (SELECT) AS one LEFT JOIN @extschema@._inbox_line l ON l.name = declared.name AND l.context_id = context;
 
-    IF NOT facts.is_declared OR facts.is_paused THEN
+    IF NOT facts.is_declared OR facts.is_paused OR facts.is_stored_elsewhere THEN
         RETURN 'undecided';
-    ELSIF facts.is_stored THEN
+    ELSIF facts.is_stored_elsewhere IS NOT NULL THEN
         RETURN CASE
             WHEN intent = 'take' AND @extschema@._inbox_take_head(declared, context, type, key) THEN 'handed_out'
             ELSE 'undecided'

@@ -133,8 +133,8 @@ BEGIN
             format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(owner)),
             'A message type belongs to one sequence at most.',
             'Give each sequence its own type names, or declare streams without types.');
-    ELSIF is_duplicate AND message.position >= 1 THEN     -- only a position shows that the claim is of another message
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
+    ELSIF is_duplicate THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
     END IF;
 END $$;
 
@@ -169,13 +169,17 @@ DECLARE
     has_payload  boolean := @extschema@._inbox_has_payload(payload, message.is_tombstone);
     is_bound     boolean := @extschema@._inbox_bind_id(declared, context, message.label, message.idempotence_id);
     copy         record;
+    reuses_id    boolean := false;
     is_declared  boolean;
     is_duplicate boolean;
     substitute   text;
 BEGIN
     IF is_bound THEN     -- otherwise, a record with this id is of another message
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
-        stored := copy.stored;
+        -- Without a payload, the caller can only mean the stored message.
+        reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
+            AND @extschema@._inbox_reuses_id(declared, context, message);
+        stored := CASE WHEN NOT reuses_id THEN copy.stored END;
         IF stored IS NOT NULL AND NOT copy.yields THEN
             IF copy.is_dead AND has_payload THEN
                 PERFORM @extschema@._inbox_note_resend(stored, payload);
@@ -189,11 +193,14 @@ BEGIN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
     END IF;
     is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
-    is_duplicate := @extschema@._inbox_sort_out_duplicate(
+    is_duplicate := reuses_id OR @extschema@._inbox_sort_out_duplicate(
         intent, declared, context, message, has_payload, claim_names, is_declared);
 
     BEGIN
         finding := 'unidentified';
+        IF reuses_id THEN
+            PERFORM @extschema@._inbox_raise_reused_id(context, message);
+        END IF;
         PERFORM @extschema@._inbox_check_identity(declared, context, message, is_bound, is_duplicate);
         finding := 'invalid';
         IF NOT is_duplicate AND context IS NOT NULL THEN

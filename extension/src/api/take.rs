@@ -14,7 +14,7 @@ use crate::base::spi::Db;
 use crate::base::tables::{BY_KEY, PAUSED_CONSUMERS};
 use crate::base::{Fast, require};
 use crate::claims::store::NewClaim;
-use crate::ordering::declared::{Declaration, has_former_name, is_sequence};
+use crate::ordering::declared::{Declaration, Ordering, has_former_name, is_sequence};
 use crate::ordering::instances::Instances;
 use crate::ordering::records::Records;
 use crate::ordering::{Inbox, Message};
@@ -103,15 +103,17 @@ unsafe fn take(call: Call<'_>) -> Fast<pg_sys::Datum> {
 }
 
 impl Delivery<'_> {
-    /// A stored message needs no payload, but SQL compares two.
+    /// A stored message needs no payload, but SQL compares two. At another position, it may be another message.
     fn take_head(&self, db: &Db) -> Fast<()> {
         let (consumer, id) = simple_key(self.consumer, self.id)?;
         let (_, context) = valid_key(self.consumer, self.context)?;
         require(self.payloads != [Payload::Given; 2])?;
         Instances::lock_declarations(db)?;
-        let (_, message_type) = Declaration::of_consumer(db, consumer, self.label)?;
+        let (declared, message_type) = Declaration::of_consumer(db, consumer, self.label)?;
+        let has_positions = matches!(declared.sequence.ordering, Ordering::Position);
+        let position = self.position.filter(|_| has_positions);
         let records = Records::open(db)?;
-        require(records.contains(message_type, id) && !is_paused(db, consumer)?)?;
+        require(records.contains_at(message_type, id, position) && !is_paused(db, consumer)?)?;
         require(records.take_head(consumer, context, message_type, id))
     }
 

@@ -96,6 +96,7 @@ pub static MESSAGES: Shape = Shape {
         (c"message_type", TEXTOID),
         (c"idempotence_id", TEXTOID),
         (c"sequence_instance_id", INT8OID),
+        (c"position", INT8OID),
         (c"state", TEXTOID),
     ],
     indexes: &[

@@ -3,7 +3,7 @@
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 
 use crate::base::Fast;
-use crate::base::probe::{Key, Table};
+use crate::base::probe::{Key, Row, Table};
 use crate::base::spi::{Db, Statement};
 use crate::base::tables::{BY_INSTANCE, BY_KEY, MESSAGES};
 use crate::base::value::value;
@@ -33,6 +33,16 @@ impl<'a> Records<'a> {
     pub fn contains(&self, name: &str, id: &str) -> bool {
         self.table
             .contains(BY_KEY, [Key::Text(name), Key::Text(id)])
+    }
+
+    /// Whether the message is stored, and not at another position than the given one.
+    pub fn contains_at(&self, name: &str, id: &str, position: Option<i64>) -> bool {
+        let is_elsewhere = |row: &Row| {
+            let both = position.zip(row.get::<i64>(c"position"));
+            Some(both.is_some_and(|(given, stored)| given != stored))
+        };
+        let key = [Key::Text(name), Key::Text(id)];
+        self.table.read(BY_KEY, key, is_elsewhere) == Some(false)
     }
 
     /// Whether another open transaction seems to be storing or handling the message.

@@ -21,5 +21,5 @@ permutation o_begin o_rival t_take o_commit t_stored
 # Its successor was stored meanwhile, and must be released.
 permutation o_begin o_early t_take o_commit t_stored
 
-# The same id has failed in another context, so it does not run here.
+# The same id has failed in another context, so it is invalid here.
 permutation o_begin o_elsewhere t_take o_commit t_stored

@@ -95,7 +95,7 @@ SELECT puts('plain', 'm1', NULL), takes('plain', 'm1'), (error_of($$SELECT inbox
 SELECT takes('numbers', 'n1'), takes('numbers', 'n1', 'other', place => 0);
 ROLLBACK TO clean;
 
--- An id of another context is an error in a context that has not started, and wherever the first context is known.
+-- An id of another context is an error, whether or not this one has started, and whether or not the first one is known.
 SELECT puts('numbers', 'x3', 'l'), takes('numbers', 'n7', 'm', place => 1), takes('numbers', 'n7', 'l', place => 1), takes('ends', 'n1'),
     takes('ends', 'n2', 'l', place => 1), takes('ends', 'n1', 'l', place => 2);
 ROLLBACK;

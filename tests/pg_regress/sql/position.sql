@@ -83,7 +83,8 @@ SELECT * FROM entries('q', '{6}');
 
 -- Two messages have the same id. The second context would wait for its message forever. If it does not wait, nothing proves that
 -- there are two.
-SELECT * FROM entries('one', '{1,2}', 'same');
+SELECT * FROM entries('one', '{1}', 'same');
+SELECT state, detail FROM error_of($$SELECT entries('one', '{2}', 'same')$$);
 SELECT * FROM error_of($$SELECT entries('two', '{1}', 'same')$$);
 SELECT * FROM entries('two', '{1,2}');
 SELECT * FROM entries('two', '{1,2}', 'same');
