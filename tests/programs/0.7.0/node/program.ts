@@ -1,11 +1,11 @@
-// Uses every public item and type of version 0.7.0. DATABASE_URL names a database without the schema `orders inbox`.
+// Uses every public item and type of version 0.7.0, in the database of DATABASE_URL.
 
 import assert from "node:assert/strict";
 import pg from "pg";
 import { Consumer, install, Permanent, Postpone, stopOnSignal } from "sequential-inbox";
 import type { Delivery, Handler, Message, Outcome, Policy } from "sequential-inbox";
 
-const schema = "orders inbox";
+const schema = process.env.EDITION === "extension" ? "inbox" : "orders inbox"; // the extension allows no second inbox
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
 await install(pool);
 await install(pool, { schema });
