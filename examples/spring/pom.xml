@@ -15,7 +15,7 @@
   </properties>
 
   <dependencies>
-    <!-- Install it first: mvn -f sdk/spring install -->
+    <!-- Install it first: mvn -f sdk/spring install -DskipTests -->
     <dependency>
       <groupId>sequential-inbox</groupId>
       <artifactId>sequential-inbox-spring-boot-starter</artifactId>

@@ -7,7 +7,10 @@
 # shellcheck disable=SC2034 # the other scripts use it
 copy_jars=org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
 
-maven() { MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --quiet --batch-mode "$@"; }
+run_maven() { MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --batch-mode "$@"; }
+maven() { run_maven --quiet "$@"; }
+# It is not quiet, because scripts/test.sh counts the tests in Surefire's last line.
+maven_test() { run_maven --no-transfer-progress test "$@"; }
 
 # build_in FOLDER FUNCTION SOURCE…: copies the sources into a new FOLDER and runs FUNCTION there, unless they are
 # unchanged. It waits for a concurrent call, and prints only to the standard error.

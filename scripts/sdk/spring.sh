@@ -16,7 +16,7 @@ caller=$PWD
 
 built=$target/sdk/spring
 jar=sequential-inbox-spring-boot-starter-$(project_version).jar
-boots=(3.5.16 4.2.0)
+versions=(0.6.0 0.7.0)
 programs=(tests/conformance/drivers/SpringDriver.java tests/broker/spring/Mixed.java)
 
 compile() { javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -parameters -Werror "$@"; }
@@ -30,7 +30,7 @@ build_all() {
   <modules><module>sdk/spring</module><module>examples/spring</module><module>tests/broker/spring/boot3.xml</module></modules>
 </project>
 END
-    maven package "$copy_jars"
+    maven package -Dmaven.test.skip "$copy_jars"
     mkdir boot3 boot4
     mv tests/broker/spring/target/dependency boot3/jars
     mv examples/spring/target/dependency boot4/jars
@@ -40,7 +40,7 @@ END
 }
 
 build() {
-    build_in "$built" build_all sdk/spring/{pom.xml,src,LICENSE-*} client/inbox.sql examples/spring/{pom.xml,src} \
+    build_in "$built" build_all sdk/spring/{pom.xml,src/main,LICENSE-*} client/inbox.sql examples/spring/{pom.xml,src} \
         tests/broker/spring/boot3.xml "${programs[@]}" bench/spring
 }
 
@@ -55,25 +55,33 @@ lint() {
 
 # Maven gets a repository of its own, with links to the libraries that it has already downloaded.
 install_like_a_user() {
-    local library boot
+    local library
     mkdir repository
     for library in "$HOME"/.m2/repository/*; do
         [ ! -e "$library" ] || [ "${library##*/}" = sequential-inbox ] || ln -s "$library" repository
     done
     export MAVEN_OPTS="-Dmaven.repo.local=$PWD/repository ${MAVEN_OPTS:-}"
     maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$tested" >&2
-    cp "$root"/sdk/spring/test/* .
-    for boot in "${boots[@]}"; do
-        maven "$copy_jars" -Dboot="$boot" -DoutputDirectory="$boot" >&2
-    done
-    compile -nowarn -cp "${boots[0]}/*" -d test PackageTest.java
+}
+
+# The first run is a maintainer's `mvn test`, which has Kafka and JPA on Spring Boot 3.5. The others have the installed jar.
+run_junit() {
+    (cd "$root" && cp --recursive --parents sdk/spring/{pom.xml,src,test/pom.xml,LICENSE-*} client/inbox.sql "$folder")
+    export DATABASE_URL=postgres://$PGUSER@$host:$PGPORT/postgres
+    maven_test --file sdk/spring
+    maven_test --file sdk/spring/test -Dboot=3.5.16 -Dedition=extension
+    maven_test --file sdk/spring/test -Dboot=4.2.0
+    maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
 }
 
 # The program of 0.6.0 had Inbox.java in its own package.
-compile_older_program() {
-    cp "$root"/tests/programs/0.6.0/spring/* .
-    sed -i '1a import sequentialinbox.Inbox;' Orders.java Run.java
-    compile -cp "$built/boot4/jars/*" -d older Orders.java Reservation.java Run.java Shop.java
+compile_older_programs() {
+    local version
+    for version in "${versions[@]}"; do
+        cp --recursive "$root/tests/programs/$version/spring" "$version"
+        [ "$version" != 0.6.0 ] || sed -i '1a import sequentialinbox.Inbox;' "$version"/{Orders,Run}.java
+        compile -cp "$built/boot4/jars/*" -d "$version" "$version"/*.java
+    done
 }
 
 follow_the_manual() (
@@ -85,47 +93,36 @@ follow_the_manual() (
     run_page_program docs/spring.md java -XX:TieredStopAtLevel=1 -cp 'target/classes:target/dependency/*' shop.Payments
 )
 
-# new_database EDITION SCHEMA: for the edition inbox.sql, it stays empty.
-new_database() {
-    drop_database
-    on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
-    [ "$1" != extension ] || on_database "$database" --command="CREATE SCHEMA $2; CREATE EXTENSION $extension SCHEMA $2"
-}
-
 drop_database() { on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null; }
 
-# run_app CLASS_PATH CLASS ARGUMENT…: prints its results, and its log only if it fails.
-run_app() {
-    local host=$PGHOST
-    [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
-    timeout 600 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$@" \
-        --spring.datasource.url="jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" 2>log || fail "$(tail -n 60 log)"
+# run_older_program VERSION EDITION HEADER: shows its log only if it fails.
+run_older_program() {
+    local install=(--command="SET inbox_install.schema = 'inbox'" --file="$root/client/inbox.sql")
+    [ "$2" != extension ] || install=(--command="CREATE SCHEMA inbox; CREATE EXTENSION $extension SCHEMA inbox")
+    drop_database
+    on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
+    on_database "$database" --output=/dev/null "${install[@]}" --file="$1/setup.sql"
+    timeout 600 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$1:$built/boot4/jars/*" shop.Run \
+        --spring.datasource.url="jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" --inbox.id-header="$3" \
+        --spring.flyway.enabled=false --spring.kafka.listener.auto-startup=false >printed 2>log || fail "$(tail -n 60 log)"
+    diff "$1/expected.txt" printed
+    say "ok spring, $2: the program of $1, with the id in the header $3"
 }
 
 run_tests() {
-    local edition boot header=id
+    local version host=$PGHOST
+    [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
     folder=$(mktemp -d)
     database=sdk_spring_$$
     trap 'rm -rf "$folder"; drop_database' EXIT
     cd "$folder"
     install_like_a_user
     follow_the_manual
-    compile_older_program
-    for edition in extension inbox.sql; do
-        for boot in "${boots[@]}"; do
-            new_database "$edition" mail
-            run_app "test:$boot/*" app.PackageTest --boot="$boot" --edition="$edition" --inbox.schema=mail \
-                --spring.datasource.hikari.maximum-pool-size=2
-        done
-
-        new_database "$edition" inbox
-        [ "$edition" = extension ] ||
-            on_database "$database" --command="SET inbox_install.schema = 'inbox'" --file="$root/client/inbox.sql"
-        on_database "$database" --output=/dev/null --file=setup.sql
-        run_app "older:$built/boot4/jars/*" shop.Run --inbox.id-header="$header" --spring.flyway.enabled=false \
-            --spring.kafka.listener.auto-startup=false | diff expected.txt -
-        say "ok spring, $edition: the program of 0.6.0, with the id in the header $header"
-        header=event-id
+    run_junit
+    compile_older_programs
+    for version in "${versions[@]}"; do
+        run_older_program "$version" extension id
+        run_older_program "$version" inbox.sql event-id
     done
 }
 

@@ -13,15 +13,18 @@
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+    <!-- The oldest supported version. The application's own Spring Boot overrides it. -->
+    <boot>3.5.16</boot>
+    <!-- The tests need a database: see the profile below. -->
+    <maven.test.skip>true</maven.test.skip>
   </properties>
 
-  <!-- The oldest supported version. The application's own Spring Boot overrides it. -->
   <dependencyManagement>
     <dependencies>
       <dependency>
         <groupId>org.springframework.boot</groupId>
         <artifactId>spring-boot-dependencies</artifactId>
-        <version>3.5.16</version>
+        <version>${boot}</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
@@ -38,6 +41,7 @@
     <dependency><groupId>org.hibernate.orm</groupId><artifactId>hibernate-core</artifactId><optional>true</optional></dependency>
     <!-- javac warns about Spring's annotations without it. -->
     <dependency><groupId>com.google.code.findbugs</groupId><artifactId>jsr305</artifactId><version>3.0.2</version><scope>provided</scope></dependency>
+    <dependency><groupId>org.junit.jupiter</groupId><artifactId>junit-jupiter</artifactId><scope>test</scope></dependency>
   </dependencies>
 
   <build>
@@ -64,9 +68,24 @@
           <compilerArgs><arg>-Xlint:all</arg><arg>-Xdoclint:all,-missing</arg><arg>-Werror</arg></compilerArgs>
         </configuration>
       </plugin>
-      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.6.1</version></plugin>
+      <plugin>
+        <artifactId>maven-surefire-plugin</artifactId>
+        <version>3.6.1</version>
+        <configuration>
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <systemPropertyVariables><boot>${boot}</boot></systemPropertyVariables>
+        </configuration>
+      </plugin>
       <plugin><artifactId>maven-jar-plugin</artifactId><version>3.5.1</version></plugin>
       <plugin><artifactId>maven-install-plugin</artifactId><version>3.2.0</version></plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <profile>
+      <id>with-database</id>
+      <activation><property><name>env.DATABASE_URL</name></property></activation>
+      <properties><maven.test.skip>false</maven.test.skip></properties>
+    </profile>
+  </profiles>
 </project>

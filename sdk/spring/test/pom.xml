@@ -1,10 +1,20 @@
-<!-- An application with nothing but the starter, and thus without Kafka and JPA. Pass -Dboot=VERSION. -->
+<!--
+  Runs the tests on the installed jar, in an application with nothing else, and thus without Kafka and JPA. Pass
+  -Dboot=VERSION. With Spring Boot 4 and -Dbare=false, it has both.
+-->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>tests</groupId>
   <artifactId>app</artifactId>
   <version>1</version>
-  <packaging>pom</packaging>
+
+  <properties>
+    <maven.compiler.release>17</maven.compiler.release>
+    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+    <bare>true</bare>
+    <uncompiled>**/KafkaTest.java</uncompiled>
+  </properties>
+
   <dependencyManagement>
     <dependencies>
       <dependency>
@@ -16,11 +26,47 @@
       </dependency>
     </dependencies>
   </dependencyManagement>
+
   <dependencies>
     <dependency>
       <groupId>sequential-inbox</groupId>
       <artifactId>sequential-inbox-spring-boot-starter</artifactId>
       <version>0.8.0</version>
     </dependency>
+    <dependency><groupId>org.junit.jupiter</groupId><artifactId>junit-jupiter</artifactId><scope>test</scope></dependency>
   </dependencies>
+
+  <build>
+    <directory>target/${boot}-${bare}</directory>
+    <testSourceDirectory>../src/test/java</testSourceDirectory>
+    <plugins>
+      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
+      <plugin>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <version>3.16.0</version>
+        <configuration><testExcludes><exclude>${uncompiled}</exclude></testExcludes></configuration>
+      </plugin>
+      <plugin>
+        <artifactId>maven-surefire-plugin</artifactId>
+        <version>3.6.1</version>
+        <configuration>
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <failIfNoTests>true</failIfNoTests>
+          <systemPropertyVariables><bare>${bare}</bare></systemPropertyVariables>
+        </configuration>
+      </plugin>
+    </plugins>
+  </build>
+
+  <profiles>
+    <profile>
+      <id>kafka-and-jpa</id>
+      <activation><property><name>bare</name><value>false</value></property></activation>
+      <properties><uncompiled>nothing</uncompiled></properties>
+      <dependencies>
+        <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-data-jpa</artifactId></dependency>
+        <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-kafka</artifactId></dependency>
+      </dependencies>
+    </profile>
+  </profiles>
 </project>

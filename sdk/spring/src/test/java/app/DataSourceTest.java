@@ -1,0 +1,74 @@
+package app;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static sequentialinbox.Inbox.Outcome.PROCESSED;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import sequentialinbox.Inbox;
+
+/** Data sources other than Spring Boot's pool. */
+class DataSourceTest extends WithApplication {
+    @Test
+    void oneIdRunsInTwoTenantsDatabasesAtOnce() {
+        var tenant = new ThreadLocal<String>();
+        var routing = new AbstractRoutingDataSource() {
+            @Override
+            protected Object determineCurrentLookupKey() {
+                return tenant.get();
+            }
+        };
+        var second = TestDatabase.create();
+        try {
+            inboxOn(second.dataSource()).install();
+            routing.setDefaultTargetDataSource(database.dataSource());
+            routing.setTargetDataSources(Map.of("second", second.dataSource()));
+            routing.afterPropertiesSet();
+            var consumer = new CompletableFuture<Inbox.Consumer>();
+            var outcomes = new ArrayList<Inbox.Outcome>();
+            consumer.complete(inboxOn(routing).consumer("tenants", message -> {
+                if (tenant.get() != null) return;
+                tenant.set("second");
+                outcomes.add(consumer.join().process(message));
+            }));
+            outcomes.add(consumer.join().process(message("a")));
+            assertEquals(List.of(PROCESSED, PROCESSED), outcomes);
+        } finally {
+            second.drop();
+        }
+    }
+
+    /** This data source resets nothing. */
+    @Test
+    void theHandlerAndTheNextUserHaveTheApplicationsNetworkTimeout() throws SQLException {
+        try (Connection connection = database.dataSource().getConnection()) {
+            connection.setNetworkTimeout(Runnable::run, 77_000);
+            var source = new SingleConnectionDataSource(connection, true);
+            var seen = new ArrayList<Integer>();
+            var consumer = inboxOn(source).consumer("timeouts", message -> {
+                seen.add(DataSourceUtils.getConnection(source).getNetworkTimeout());
+                if (message.id().equals("fails")) throw new Inbox.Permanent("no");
+            });
+            for (var message : messages("works", "fails")) {
+                consumer.process(message);
+                seen.add(connection.getNetworkTimeout());
+            }
+            assertEquals(List.of(77_000, 77_000, 77_000, 77_000), seen);
+        }
+    }
+
+    private static Inbox inboxOn(DataSource source) {
+        return new Inbox(new JdbcTemplate(source), new Inbox.Transactions(source, new DefaultListableBeanFactory()), "mail");
+    }
+}

@@ -1,0 +1,152 @@
+package app;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static sequentialinbox.Inbox.Outcome.DEAD_LETTER;
+import static sequentialinbox.Inbox.Outcome.NOT_TAKEN;
+import static sequentialinbox.Inbox.Outcome.POSTPONED;
+import static sequentialinbox.Inbox.Outcome.PROCESSED;
+import static sequentialinbox.Inbox.Outcome.RETRY;
+
+import com.fasterxml.jackson.core.JsonFactory;
+import java.io.IOException;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Stream;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.transaction.support.TransactionTemplate;
+import sequentialinbox.Inbox;
+import sequentialinbox.Inbox.Message;
+
+class ProcessTest extends WithApplication {
+    /** JPA's transaction manager has no savepoints. */
+    @Override
+    Class<?>[] beans() {
+        return new Class<?>[] {Jdbc.class};
+    }
+
+    static class Jdbc {
+        @Bean
+        JdbcTransactionManager transactionManager(DataSource dataSource) {
+            return new JdbcTransactionManager(dataSource);
+        }
+    }
+
+    @Test
+    void aDuplicateAFailureAndAnEarlyMessage() {
+        jdbc.execute("SELECT mail.inbox_declare_sequence('steps', ordering => 'position')");
+        var consumer = inbox.consumer("steps", AT_ONCE, message -> {
+            book(message.id());
+            if (message.id().equals("first") && message.attempts() == 0) throw new IOException("503");
+        });
+        var first = new Message("first", "order", new byte[0], null, 1L, null, null);
+        assertEquals(NOT_TAKEN, consumer.process(new Message("second", "order", new byte[0], null, 2L, null, null)));
+        assertEquals(RETRY, consumer.process(first));
+        assertEquals(List.of(), takeLedger());
+        consumer.drain();
+        assertEquals(NOT_TAKEN, consumer.process(first));
+        assertEquals(PROCESSED, consumer.process(new Message("third", "order", new byte[0], null, 3L, null, null)));
+        assertEquals(List.of("first", "second", "third"), takeLedger());
+    }
+
+    @Test
+    void onlyBadContentIsPermanent() {
+        Inbox.Parser<String> json = bytes -> new JsonFactory().createParser(bytes).nextToken().name();
+        assertEquals(DEAD_LETTER, outcome("bad json", message -> message.parse(json)));
+        assertEquals(RETRY, outcome("registry answers 503", message -> message.parse(bytes -> {
+            throw new Exception("503");
+        })));
+        var tombstone = message("tombstone");
+        assertNull(tombstone.parse(json));
+        assertEquals("deleted", tombstone.parse(bytes -> bytes == null ? "deleted" : "kept"));
+    }
+
+    @Test
+    void headersAreTheSameWhenTheyComeFromTheInbox() {
+        var headers = """
+            {"inner": {"n": 1}, "n": 7, "no": null, "odd": "\\ud800 \\udc00 \\u0000 \ud800 \\ud83d\\ude42 \\\\u0000"}""";
+        var seen = new ArrayList<List<String>>();
+        var consumer = inbox.consumer("headers", AT_ONCE, message -> {
+            seen.add(Stream.of("inner", "n", "no", "missing", "odd").map(message::header).toList());
+            if (message.attempts() == 0) throw new IOException("503");
+        });
+        consumer.process(new Message("headers", null, null, null, null, null, headers));
+        consumer.drain();
+        var expected = Arrays.asList(null, "7", null, null, "\ufffd \ufffd \ufffd \ufffd \ud83d\ude42 \\u0000");
+        assertEquals(List.of(expected, expected), seen);
+    }
+
+    @Test
+    void theOutermostDecisionWins() {
+        var later = new Inbox.Postpone(Duration.ofHours(1));
+        assertEquals(DEAD_LETTER, failWith("permanent outside", new Inbox.Permanent("no", later)));
+        assertEquals(DEAD_LETTER, failWith("permanent conflict", new Inbox.Permanent("no", new SQLException("", "40P01"))));
+        var group = new IOException("several");
+        group.addSuppressed(later);
+        assertEquals(POSTPONED, failWith("suppressed", group));
+        var cycle = new IOException("cycle");
+        cycle.initCause(new IOException(cycle));
+        assertEquals(RETRY, failWith("cycle", cycle));
+    }
+
+    @Test
+    void drainWaitsForAMessageThatWasPostponedByZero() {
+        var calls = new AtomicInteger();
+        var consumer = inbox.consumer("eager", message -> {
+            if (calls.incrementAndGet() < 3) throw new Inbox.Postpone(Duration.ZERO);
+            book(message.id());
+        });
+        assertEquals(POSTPONED, consumer.process(message("a")));
+        consumer.drain();
+        assertEquals(List.of("a"), takeLedger());
+    }
+
+    @Test
+    void savepointsAndNewTransactionsInAHandler() {
+        assertEquals(PROCESSED, outcome("nested", message -> {
+            book("before");
+            bookAndRollBack(TransactionDefinition.PROPAGATION_NESTED);
+            bookAndRollBack(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+            book("after");
+        }));
+        assertEquals(List.of("before", "after"), takeLedger());
+    }
+
+    private void bookAndRollBack(int propagation) {
+        var manager = app.getBean(PlatformTransactionManager.class);
+        new TransactionTemplate(manager, new DefaultTransactionDefinition(propagation)).executeWithoutResult(status -> {
+            book("undone");
+            status.setRollbackOnly();
+        });
+    }
+
+    /** There are more of them than connections. */
+    @Test
+    void abandonedHandlersLeaveThePool() {
+        var policy = new Inbox.Policy(3, Duration.ofHours(1), Duration.ofSeconds(30), Duration.ofMillis(100));
+        var consumer = inbox.consumer("hanging", policy, message -> new Semaphore(0).acquireUninterruptibly());
+        for (var message : messages("a", "b", "c")) assertEquals(RETRY, consumer.process(message));
+    }
+
+    private Inbox.Outcome failWith(String id, Exception error) {
+        return outcome(id, message -> {
+            throw error;
+        });
+    }
+
+    private Inbox.Outcome outcome(String id, Inbox.Handler handler) {
+        return inbox.consumer("plain", handler).process(new Message(id, null, "not json".getBytes(UTF_8)));
+    }
+}

@@ -1,0 +1,63 @@
+package app;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+import org.springframework.boot.SpringBootVersion;
+import org.springframework.boot.availability.ApplicationAvailability;
+import org.springframework.boot.availability.LivenessState;
+import org.springframework.util.ClassUtils;
+import sequentialinbox.Inbox;
+
+class SetupTest extends WithApplication {
+    /** The POM that runs the tests sets these properties. */
+    @Test
+    void installsWithOrWithoutKafkaAndJpa() {
+        var hasOptions = !Boolean.getBoolean("bare");
+        assertEquals(System.getProperty("boot"), SpringBootVersion.getVersion());
+        assertEquals(hasOptions, ClassUtils.isPresent("org.apache.kafka.clients.consumer.ConsumerRecord", null));
+        assertEquals(hasOptions, ClassUtils.isPresent("jakarta.persistence.EntityManager", null));
+        assertEquals("extension".equals(System.getProperty("edition")),
+            jdbc.queryForObject("SELECT count(*) = 1 FROM pg_extension WHERE extname = 'sequential_inbox'", Boolean.class));
+        assertEquals(Inbox.Outcome.PROCESSED, inbox.consumer("first", message -> {}).process(message("a")));
+    }
+
+    @Test
+    void refusesAWrongPolicy() {
+        var second = Duration.ofSeconds(1);
+        assertRefuses("maxAttempts", () -> new Inbox.Policy(0, second, second));
+        assertRefuses("backoff", () -> new Inbox.Policy(1, second.negated(), second));
+        assertRefuses("lease", () -> new Inbox.Policy(1, second, null));
+        assertRefuses("timeout", () -> new Inbox.Policy(1, second, second, Duration.ZERO));
+        assertRefuses("shutdownTimeout", () -> AT_ONCE.withShutdownTimeout(second.negated()));
+        assertRefuses("pollInterval", () -> AT_ONCE.withPollInterval(Duration.ZERO));
+        assertRefuses("batchSize", () -> AT_ONCE.withBatchSize(0));
+        assertRefuses("batchSize", () -> AT_ONCE.withBatchSize(10_001));
+        assertRefuses("concurrency", () -> inbox.consumer("idle", message -> {}).work(0));
+    }
+
+    @Test
+    void aMissingInboxStopsTheWorkersAndTheStart() throws InterruptedException {
+        var consumer = inbox.consumer("idle", message -> {}).work(1);
+        jdbc.execute("ALTER SCHEMA mail RENAME TO gone");
+        try {
+            await(() -> app.getBean(ApplicationAvailability.class).getLivenessState() == LivenessState.BROKEN);
+            assertFalse(consumer.isAlive());
+            inbox.stop();
+            var error = assertThrows(IllegalStateException.class, inbox::start);
+            assertTrue(error.getMessage().contains("the inbox is not installed in the schema \"mail\""), error::getMessage);
+        } finally {
+            jdbc.execute("ALTER SCHEMA gone RENAME TO mail");
+        }
+    }
+
+    private static void assertRefuses(String option, Executable call) {
+        var error = assertThrows(IllegalArgumentException.class, call);
+        assertTrue(error.getMessage().contains(option), error::getMessage);
+    }
+}
