@@ -176,10 +176,16 @@ fn the_head_of_a_line_skips_the_checks_of_a_delivery() {
             "SELECT inbox_put('{consumer}', 'm' || n, 'c', 'p', '{label}', n) FROM generate_series(1, 2) AS n"
         );
         let paused = format!("{put}; SELECT inbox_pause('{consumer}')");
+        // With positions, the id at a free one is another message.
+        let (in_other_context, at_other_position) = match consumer {
+            "numbers" | "ending" => (("22023", true), ("22023", true)),
+            _ => (("false", true), ("true", false)),
+        };
         for (before, [id, context, position], expected) in [
             (&put, ["m1", "c", "1"], ("true", false)),
             (&put, ["m2", "c", "2"], ("false", true)),
-            (&put, ["m1", "other", "1"], ("false", true)),
+            (&put, ["m1", "other", "1"], in_other_context),
+            (&put, ["m1", "c", "3"], at_other_position),
             (&paused, ["m1", "c", "1"], ("false", true)),
         ] {
             let message = [consumer, id, context, label, position];
@@ -289,10 +295,12 @@ fn sealed_and_packed_claims_count_under_both_names() {
             ["line", "plain", "c", "", ""],
             ["line", "ordered", "c", "", ""],
             ["numbers", "plain", "c", "", "2"],
-            ["numbers", "ordered", "c", "", "2"],
+            ["numbers", "ordered", "c", "", "1"],
         ] {
             assert_eq!(compare(&mut session, "", message).0, "false", "{message:?}");
         }
+        let at_free_position = ["numbers", "ordered", "c", "", "2"];
+        assert_eq!(compare(&mut session, "", at_free_position).0, "22023");
         assert!(!compare(&mut session, "", ["line", "new", "c", "", ""]).1);
     }
 }
@@ -460,7 +468,7 @@ fn plans_for_tiny_tables_read_no_other_context() {
     let calls = [
         "take('numbers', '#1', '#')",
         "take('numbers', '#2', '#', NULL, 2)",
-        "take('numbers', '#2', '#', NULL, 3)",
+        "take('numbers', '#2', '#', NULL, 1)",
         "take('order', '#', '#', 'placed')",
         "inbox_claim('noted', '#', inbox_sequence('order', '#'))",
         "inbox_receive('paid', '#', '#')",
