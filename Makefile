@@ -80,8 +80,15 @@ bench: install ## compare the speed with hand-written SQL (ARGS="--only claims")
 examples: install ## run every example through the conformance suite
 	@scripts/examples.sh
 
-conformance: install ## run your own client through it (DRIVER=command TRAITS="…")
-	@$(with_postgres) cargo test "$${other_crates[@]}" --test conformance -- rust_or_yours
+conformance_test = cargo test "$${other_crates[@]}" --test conformance -- rust_or_yours
+conformance: $(if $(EDITION),,install) ## run your own client through it (DRIVER=command TRAITS="…" EDITION=inbox.sql)
+ifeq ($(EDITION),)
+	@$(with_postgres) $(conformance_test)
+else ifeq ($(EDITION),inbox.sql)
+	@. scripts/lib/common.sh && $(conformance_test) --skip with_the_extension
+else
+	$(error EDITION can only be inbox.sql; without it, both editions are tested)
+endif
 
 # An unchanged file keeps its date, or cargo would compile the crates that include it again.
 inbox.sql: ## make client/inbox.sql from sql/

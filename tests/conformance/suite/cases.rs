@@ -55,16 +55,17 @@ pub fn handler_spoils_the_transaction(run: &mut Run, consumer: &str) {
     recover(run, consumer, "swallow", calls);
 }
 
-/// The error quotes the payload. The second failure shows that the first one's lines have arrived.
+/// The first errors quote the payload. Each later failure shows that the earlier ones' lines have arrived.
 pub fn failures_are_logged(run: &mut Run, consumer: &str) {
-    for context in ["logged", "logged-too"] {
-        let [mut message, ..] = steps(consumer, context);
+    for fault in ["raise", "sql_error_with_payload", "deferred"] {
+        let [mut message, ..] = steps(consumer, &format!("logged-{fault}"));
         message.payload = Some("top-secret".into());
-        run.plan(&message, "raise", 1);
+        run.plan(&message, fault, 1);
         run.deliver(slice::from_ref(&message));
-        run.expect(consumer, &[message]);
-        let log = run.driver.process.has_logged(&format!("{context}/1"), 1);
-        assert!(!log.contains("top-secret"), "the log has the payload");
+        run.expect(consumer, slice::from_ref(&message));
+        let log = run.driver.process.has_logged(&message.id.unwrap(), 1);
+        let leak = log.lines().find(|line| line.contains("top-secret"));
+        assert!(leak.is_none(), "the log has the payload: {}", leak.unwrap());
     }
 }
 
@@ -84,12 +85,14 @@ pub fn handler_always_fails(run: &mut Run, consumer: &str) {
 
 /// It uses up the last attempt unless the example passes its SQLSTATE.
 pub fn serialization_failure(run: &mut Run, consumer: &str) {
-    let messages = steps(consumer, "serialization");
-    run.store_with_one_attempt_left(&messages[0]);
-    run.plan(&messages[0], "serialization", FREE_CONFLICTS);
-    run.deliver(&messages);
-    run.expect(consumer, &messages);
-    run.expect_calls(FREE_CONFLICTS + 1);
+    for fault in ["serialization", "serialization_at_commit"] {
+        let messages = steps(consumer, fault);
+        run.store_with_one_attempt_left(&messages[0]);
+        run.plan(&messages[0], fault, FREE_CONFLICTS);
+        run.deliver(&messages);
+        run.expect(consumer, &messages);
+        run.expect_calls(FREE_CONFLICTS + 1);
+    }
 }
 
 pub fn autocommit(run: &mut Run, consumer: &str) {
@@ -97,20 +100,32 @@ pub fn autocommit(run: &mut Run, consumer: &str) {
     let answer = run.answer("autocommit", &messages[0]);
     assert!(
         answer.starts_with("error") && answer.contains("inbox_done"),
-        "{answer}"
+        "`autocommit` was answered with `{answer}` instead of the server's error"
     );
     run.deliver(&messages);
     run.expect(consumer, &messages);
 }
 
 pub fn invalid_messages(run: &mut Run, consumer: &str) {
+    expect_dead_letters(run, consumer, "delivered", Run::deliver);
+}
+
+/// Sends each kind of invalid message twice, and then a valid one.
+pub fn expect_dead_letters(
+    run: &mut Run,
+    consumer: &str,
+    name: &str,
+    send: fn(&mut Run, &[Message]),
+) {
     type Damage = fn(&mut Message);
     let damages: [(&[&str], &str, Damage); 7] = [
         (&CONSUMERS, "id must not be", |it| it.id = None),
         (&CONSUMERS, "id must not be", |it| {
             it.id = Some(String::new())
         }),
-        (&CONSUMERS, "too long", |it| it.id = Some("i".repeat(3000))),
+        (&CONSUMERS, "too long", |it| {
+            it.id = it.id.as_ref().map(|id| format!("{id:i<3000}"))
+        }),
         (&CONSUMERS[1..], "too long", |it| {
             it.context = Some("c".repeat(3000))
         }),
@@ -122,10 +137,10 @@ pub fn invalid_messages(run: &mut Run, consumer: &str) {
     ];
     for (number, (consumers, reason, damage)) in damages.iter().enumerate() {
         if consumers.contains(&consumer) {
-            let [mut invalid, ..] = steps(consumer, &format!("invalid-{number}"));
-            let [valid, ..] = steps(consumer, &format!("valid-{number}"));
+            let [mut invalid, ..] = steps(consumer, &format!("{name}-invalid-{number}"));
+            let [valid, ..] = steps(consumer, &format!("{name}-valid-{number}"));
             damage(&mut invalid);
-            run.deliver(&[invalid.clone(), invalid.clone(), valid.clone()]);
+            send(run, &[invalid.clone(), invalid.clone(), valid.clone()]);
             run.expect(consumer, &[valid]);
             run.resolve_dead_letter(&invalid, reason, "inbox_skip");
         }
@@ -140,9 +155,10 @@ pub fn another_service(run: &mut Run, consumer: &str) {
     run.plan(&ours[0], "raise", 1);
     run.deliver(&ours);
     run.expect(consumer, &ours);
-    let untouched =
-        "SELECT count(*) FROM inbox.inbox_messages WHERE leased_until IS NULL AND attempts = 0";
-    assert_eq!(run.value::<i64>(untouched), 3);
+    run.demand(
+        "the messages of another consumer must stay untouched",
+        "SELECT count(*) = 3 FROM inbox.inbox_messages WHERE leased_until IS NULL AND attempts = 0",
+    );
     run.expect(&other, &theirs);
 }
 
@@ -167,16 +183,21 @@ pub fn killed_idle_connections(run: &mut Run, consumer: &str) {
     run.driver.process.kill();
 }
 
-/// The transaction commits, but the example only sees its connection break.
-pub fn unknown_commit(run: &mut Run, consumer: &str) {
+/// Ends the session whose COMMIT meets the fault `hanging_commit` during these steps.
+pub fn lose_the_commit(run: &mut Run, steps: impl FnOnce(&mut Run)) {
     let mut observer = run.database.observer();
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
                      WHERE datname = current_database() AND wait_event = 'SyncRep'";
     let killer = thread::spawn(move || {
         wait_for("the commit", || observer.query_opt(terminate, &[]).unwrap())
     });
-    recover(run, consumer, "hanging_commit", 1);
+    steps(run);
     killer.join().unwrap();
+}
+
+/// The transaction commits, but the example only sees its connection break.
+pub fn unknown_commit(run: &mut Run, consumer: &str) {
+    lose_the_commit(run, |run| recover(run, consumer, "hanging_commit", 1));
     expect_lost_connection(run);
 }
 

@@ -42,6 +42,7 @@ pub enum Trait {
     Fork,
     CommitCallbacks,
     Parser,
+    LongDelays,
 }
 
 impl Trait {
@@ -58,6 +59,7 @@ impl Trait {
             "fork" => Self::Fork,
             "commit_callbacks" => Self::CommitCallbacks,
             "parser" => Self::Parser,
+            "long_delays" => Self::LongDelays,
             _ => panic!("there is no trait {name}"),
         }
     }
@@ -91,7 +93,7 @@ pub fn python(database: &Database, module: &str) -> Command {
 
 impl Example {
     pub fn has(self, wanted: Trait) -> bool {
-        const PACKAGE: &str = "stack_traces silent_rollback surrogates";
+        const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays";
         const PYTHON: &str = "dynamic_types signals fork";
         let yours = env::var("TRAITS").unwrap_or_default();
         let lists: &[&str] = match self {
@@ -113,7 +115,7 @@ impl Example {
                 "escaping_connection commit_callbacks cancellation parser",
             ],
             Self::RustOrYours if your_driver().is_some() => &[&yours],
-            Self::RustOrYours => &["one_connection cancellation"],
+            Self::RustOrYours => &["one_connection cancellation long_delays"],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
             Self::Java => &["surrogates"],

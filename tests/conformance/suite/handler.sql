@@ -5,6 +5,7 @@ CREATE TABLE effect (
     attempts integer,
     began_at timestamptz DEFAULT clock_timestamp(),
     dangling bigint REFERENCES effect DEFERRABLE INITIALLY DEFERRED,
+    fault    text,
     entry    bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY
 );
 
@@ -20,6 +21,10 @@ END $$;
 
 CREATE FUNCTION deadlock() RETURNS void LANGUAGE plpgsql AS 'BEGIN RAISE deadlock_detected; END';
 
+CREATE FUNCTION conflict() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE serialization_failure; END';
+CREATE CONSTRAINT TRIGGER conflict AFTER INSERT ON effect INITIALLY DEFERRED
+    FOR EACH ROW WHEN (NEW.fault = 'serialization_at_commit') EXECUTE FUNCTION conflict();
+
 -- Records the effect of a message. Returns the name of its fault, since only the driver can act out those of ../README.md.
 CREATE FUNCTION effect(
     text, text, text, bytea, text, bigint, text DEFAULT NULL, bytea DEFAULT NULL, integer DEFAULT NULL)
@@ -28,10 +33,11 @@ DECLARE
     planned text := (SELECT CASE WHEN nextval('calls') <= f.times THEN f.name END FROM fault f WHERE f.consumer = $1 AND f.id = $2);
 BEGIN
     INSERT INTO effect
-    VALUES ($1, $2, $3, $4, $5, $6, replace($7, '\u0000', '\ufffd')::jsonb, $8, $9, DEFAULT,
-        CASE planned WHEN 'deferred' THEN -1 END);
+    VALUES ($1, $2, $3, $4, $5, $6, regexp_replace($7, '\\u(0000|d800)', '\\ufffd', 'gi')::jsonb, $8, $9, DEFAULT,
+        CASE planned WHEN 'deferred' THEN -1 END, planned);
     CASE planned
         WHEN 'sql_error' THEN RAISE check_violation;
+        WHEN 'sql_error_with_payload' THEN RAISE check_violation USING MESSAGE = encode($4, 'escape');
         WHEN 'serialization' THEN RAISE serialization_failure;
         WHEN 'disconnect' THEN PERFORM disconnect();
         WHEN 'hang' THEN PERFORM pg_advisory_xact_lock_shared(1);

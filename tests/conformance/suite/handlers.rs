@@ -26,7 +26,7 @@ pub fn body_has_not_run(run: &mut Run, consumer: &str) {
     let answer = run.answer("deliver_lazy", &message);
     assert!(
         answer.starts_with("error") || answer == "ok retry",
-        "{answer}"
+        "a handler that has not run was answered with `{answer}`"
     );
     run.deliver(slice::from_ref(&message));
     run.expect(consumer, &[message]);
@@ -41,7 +41,10 @@ pub fn kept_connection(run: &mut Run, consumer: &str) {
         run.plan(&keeper, fault, 1);
         run.deliver(slice::from_ref(&keeper));
         let answer = run.answer("late", &keeper);
-        assert!(answer.starts_with("error"), "{answer}");
+        assert!(
+            answer.starts_with("error"),
+            "a handler's connection still works after its end"
+        );
         run.plan(&next, "late", 1);
         run.expect_outcome("deliver", &next, "processed");
         run.expect(consumer, &[keeper, next]);
@@ -52,7 +55,7 @@ pub fn branches_outlive_the_handler(run: &mut Run, consumer: &str) {
     let (messages, others) = (steps(consumer, "parallel"), steps(consumer, "beside"));
     run.plan(&messages[0], "parallel", 1);
     run.deliver(&[&messages[..], &others].concat());
-    run.driver.process.log_with_times("a branch has ended", 2);
+    run.driver.process.has_logged("a branch has ended", 2);
     run.expect(consumer, &[messages, others].concat());
 }
 
@@ -62,8 +65,11 @@ pub fn always_loses_its_connection(run: &mut Run, consumer: &str) {
     run.plan(&message, "disconnect", i32::MAX);
     run.deliver(slice::from_ref(&message));
     expect_lost_connection(run);
-    let attempts: i32 = run.value("SELECT attempts FROM inbox.inbox_messages");
-    assert_eq!((attempts, run.calls()), (1, 1));
+    run.demand(
+        "a handler that loses its connection must use an attempt",
+        "SELECT attempts = 1 FROM inbox.inbox_messages",
+    );
+    run.expect_calls(1);
     run.plan(&message, "none", 0);
     run.expect(consumer, &[message]);
 }

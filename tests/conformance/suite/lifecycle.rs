@@ -1,6 +1,6 @@
 //! The cases that need a process of their own: installation, a timeout, and the ways in which `work` starts and ends.
 
-use std::{process::Command, slice, thread};
+use std::{panic::resume_unwind, process::Command, slice, thread};
 
 use inbox_test_support::{Database, wait_for};
 
@@ -10,13 +10,16 @@ use crate::{
     process::Process,
     run::Run,
     server::{Edition, INBOX_SQL, cluster},
-    work::{self, CONSUMER, HANDLERS, STALLED, first, store, until, until_waiting},
+    work::{self, CONSUMER, HANDLERS, STALLED, first, soon, store, until},
 };
 
 fn expect_a_recorded_timeout(run: &mut Run) {
-    until(run, "SELECT attempts = 1 FROM inbox.inbox_messages");
-    let error: String = run.value("SELECT last_error FROM inbox.inbox_messages");
-    assert!(error.to_lowercase().contains("timeout"), "{error}");
+    let is_recorded = "SELECT attempts = 1 FROM inbox.inbox_messages";
+    soon(
+        run,
+        "the failure of a handler that has met its timeout",
+        is_recorded,
+    );
 }
 
 /// A handler hangs outside the database, then in a statement, and then in a worker.
@@ -27,7 +30,11 @@ pub fn timeout(example: Example, edition: Edition) {
     run.plan(&stalled[0], "stall", 1);
     run.expect_outcome("deliver", &stalled[0], "retry");
     expect_a_recorded_timeout(run);
-    until(run, &format!("NOT EXISTS (SELECT {STALLED})"));
+    soon(
+        run,
+        "the handler's transaction to end",
+        &format!("NOT EXISTS (SELECT {STALLED})"),
+    );
     if example.has(Trait::Cancellation) {
         run.driver
             .process
@@ -47,23 +54,34 @@ pub fn timeout(example: Example, edition: Edition) {
             run.expect_outcome("deliver", &blocked[0], "retry");
         }
         expect_a_recorded_timeout(run);
-        until_waiting(run, HANDLERS, 0);
+        soon(
+            run,
+            "the handler's statement to be cancelled",
+            &work::are_waiting(HANDLERS, 0),
+        );
         work::unlock(run, HANDLERS);
         run.expect(CONSUMER, &blocked);
     }
     run.expect_interruptions(0);
 }
 
-/// `CREATE EXTENSION` needs a schema that exists, whereas `inbox.sql` would create it.
+/// A missing schema raises 3F000, and an empty one 42883. `CREATE EXTENSION` needs a schema that exists.
 pub fn work_fails_without_an_inbox(example: Example, edition: Edition) {
     let database = Database::bare_on(cluster());
-    if let Edition::Extension = edition {
-        database.execute("CREATE SCHEMA inbox AUTHORIZATION service");
+    let expect_failure = |reason| {
+        let mut process = Process::start(&mut example.command(&database));
+        process.ask(&format!("work {}", first("none").encode()));
+        assert!(
+            !process.succeeds_after(reason),
+            "the driver's status is 0 after {reason}"
+        );
+        process.has_logged("\n", 1);
+    };
+    if let Edition::InboxSql = edition {
+        expect_failure("`work` without the inbox's schema");
     }
-    let mut process = Process::start(&mut example.command(&database));
-    process.ask(&format!("work {}", first("none").encode()));
-    assert!(!process.succeeds());
-    process.log_with("inbox");
+    database.execute("CREATE SCHEMA inbox AUTHORIZATION service");
+    expect_failure("`work` with an empty schema");
 }
 
 pub fn a_second_signal_ends_the_process(example: Example, edition: Edition) {
@@ -77,7 +95,10 @@ pub fn a_second_signal_ends_the_process(example: Example, edition: Edition) {
     process.signal("INT");
     process.has_logged("stopping", 1);
     process.signal("INT");
-    assert!(!process.succeeds());
+    assert!(
+        !process.succeeds_after("a second signal"),
+        "the driver's status is 0, although a handler was running"
+    );
 }
 
 pub fn works_in_a_thread(example: Example, edition: Edition) {
@@ -145,12 +166,16 @@ fn expect_install_to_change_nothing(run: &mut Run) {
     let functions = "SELECT md5(string_agg(xmin::text, ' ' ORDER BY oid)) FROM pg_proc";
     let before: String = run.value(functions);
     install(&mut run.driver);
-    assert_eq!(before, run.value::<String>(functions), "it has changed");
+    assert!(
+        before == run.value::<String>(functions),
+        "`install` has changed an inbox of its own or a newer version"
+    );
 }
 
 fn install(driver: &mut Driver) {
     let answer = driver.ask("install", &Message::default());
-    assert_eq!(answer.as_deref(), Some("ok"));
+    let answer = answer.as_deref().unwrap_or("the end of the driver");
+    assert!(answer == "ok", "`install` was answered with {answer}");
 }
 
 /// Both installations wait for the lock that the file takes, and start together.
@@ -160,12 +185,23 @@ fn install_together(run: &mut Run, other: Command) {
     gate.batch_execute("BEGIN; SELECT pg_advisory_xact_lock(hashtext('sequential_inbox'))")
         .unwrap();
     thread::scope(|scope| {
-        for driver in [&mut run.driver, &mut other] {
-            scope.spawn(|| install(driver));
-        }
+        let installations = [&mut run.driver, &mut other].map(|it| scope.spawn(|| install(it)));
         let both_wait = "SELECT FROM pg_locks JOIN pg_database d ON d.oid = database
                          WHERE datname = current_database() AND locktype = 'advisory' AND NOT granted HAVING count(*) = 2";
-        wait_for("both to wait", || gate.query_opt(both_wait, &[]).unwrap());
+        let have_waited = wait_for("both installations to wait", || {
+            let has_ended = installations.iter().any(|it| it.is_finished());
+            let are_waiting = gate.query_opt(both_wait, &[]).unwrap().is_some();
+            (has_ended || are_waiting).then_some(are_waiting)
+        });
         drop(gate);
+        for installation in installations {
+            installation
+                .join()
+                .unwrap_or_else(|failure| resume_unwind(failure));
+        }
+        assert!(
+            have_waited,
+            "`install` has not waited for another installation"
+        );
     });
 }

@@ -1,6 +1,7 @@
 //! A child process that is killed when it is dropped.
 
 use std::{
+    fs,
     io::{BufRead, BufReader, Read, Write},
     process::{Child, Command, Stdio},
     sync::{
@@ -15,10 +16,23 @@ use inbox_test_support::wait_for;
 
 /// Only a failing test waits that long.
 pub const PATIENCE: Duration = Duration::from_secs(120);
-/// The patience for what should have happened already, and is at most on its way.
-pub const GRACE: Duration = Duration::from_secs(15);
+/// The patience of an idle machine for what should have happened already, and is at most on its way.
+const GRACE: Duration = Duration::from_secs(15);
 /// The time between two looks.
 pub const PAUSE: Duration = Duration::from_millis(10);
+
+/// Returns by how much the machine's load stretches the suite's time limits.
+pub fn slowdown() -> f64 {
+    let averages = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = averages.split(' ').next().and_then(|it| it.parse().ok());
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    (load.unwrap_or(f64::INFINITY) / cores as f64).clamp(1.0, PATIENCE.div_duration_f64(GRACE))
+}
+
+/// Returns whether something that became due at this time can still be on its way.
+pub fn is_within_grace(due: Instant) -> bool {
+    due.elapsed() < GRACE.mul_f64(slowdown())
+}
 
 pub struct Process {
     child: Child,
@@ -69,31 +83,36 @@ impl Process {
         }
     }
 
+    /// Returns its standard error so far.
+    pub fn log(&self) -> String {
+        self.log.lock().unwrap().clone()
+    }
+
     /// Waits until its standard error contains the text, and returns all of it.
     pub fn log_with(&self, text: &str) -> String {
         self.log_with_times(text, 1)
     }
 
     pub fn log_with_times(&self, text: &str, times: usize) -> String {
-        self.wait_for_log(text, times, PATIENCE)
+        self.wait_for_log(text, times, |start| start.elapsed() < PATIENCE)
     }
 
     /// Does the same for a text whose cause is over, so that a miss shows sooner.
     pub fn has_logged(&self, text: &str, times: usize) -> String {
-        self.wait_for_log(text, times, GRACE)
+        self.wait_for_log(text, times, is_within_grace)
     }
 
-    fn wait_for_log(&self, text: &str, times: usize, patience: Duration) -> String {
+    fn wait_for_log(&self, text: &str, times: usize, may_wait: fn(Instant) -> bool) -> String {
         let start = Instant::now();
         loop {
             let is_complete = self.log_reader.is_finished();
-            let log = self.log.lock().unwrap().clone();
+            let log = self.log();
             let found = log.matches(text).count();
             if found >= times {
                 return log;
             }
             assert!(
-                !is_complete && start.elapsed() < patience,
+                !is_complete && may_wait(start),
                 "the driver's standard error has {text:?} {found} times instead of {times}"
             );
             thread::sleep(PAUSE);
@@ -124,6 +143,19 @@ impl Process {
     /// Waits until it ends, and returns whether its status is 0.
     pub fn succeeds(&mut self) -> bool {
         wait_for("the process to end", || self.child.try_wait().unwrap()).success()
+    }
+
+    /// Does the same when it has had its reason to end, so that a miss shows sooner.
+    pub fn succeeds_after(&mut self, reason: &str) -> bool {
+        let start = Instant::now();
+        while self.is_running() {
+            assert!(
+                is_within_grace(start),
+                "the driver does not end after {reason}"
+            );
+            thread::sleep(PAUSE);
+        }
+        self.succeeds()
     }
 
     /// Returns `None` if the process has ended.

@@ -14,6 +14,7 @@ use crate::{
     driver::{Example, Trait, Trait::*},
     handlers, lifecycle,
     message::CONSUMERS,
+    polls, refusals,
     report::{MANUAL, Report},
     run::Run,
     server::{Edition, cluster},
@@ -61,14 +62,20 @@ const CASES: &[Case] = cases! {
     2: Calls(cases::handler_spoils_the_transaction, ALL);
     2: Calls(handlers::silent_rollback, ALL) if SilentRollback;
     2: Calls(handlers::callback_swallows_an_error, TWO) if CommitCallbacks;
+    2: Work(work::commit_follows_inbox_done);
     3: Calls(handlers::body_has_not_run, TWO) if DynamicTypes;
     4: Calls(handlers::kept_connection, TWO) if EscapingConnection;
     4: Calls(handlers::branches_outlive_the_handler, ONE) if EscapingConnection;
     5: Calls(complete::outcomes, TWO) if Complete;
+    5: Calls(complete::ignored_is_not_taken, ONE) if Complete;
+    5: Calls(refusals::failure_is_not_recorded, ONE) if Complete;
+    5: Calls(refusals::postponement_is_not_recorded, ONE) if Complete;
+    5: Calls(refusals::early_message_is_not_stored, &["position"]) if Complete;
     6: Calls(cases::handler_fails_once, ALL);
     6: Calls(cases::handler_always_fails, ALL);
     6: Calls(cases::serialization_failure, ALL);
     6: Calls(handlers::panic, TWO) if Complete;
+    6: Calls(complete::each_failure_uses_an_attempt, ONE) if Complete;
     6: Work(work::failures_follow_the_policy);
     7: Calls(cases::killed_connection, TWO);
     7: Calls(cases::unknown_commit, TWO);
@@ -82,29 +89,43 @@ const CASES: &[Case] = cases! {
     10: Calls(cases::invalid_messages, ALL);
     10: Calls(complete::cancelled_take, TWO) if Complete;
     11: Calls(complete::error_has_its_causes, ONE) if Complete;
+    11: Calls(complete::error_keeps_its_characters, ONE) if Complete;
     11: Work(work::error_text_in_another_encoding);
     12: Calls(cases::failures_are_logged, ONE);
     13: Calls(values::nul_characters, TWO) if NulCharacters;
     13: Calls(values::lone_surrogates, TWO) if Surrogates;
+    13: Calls(values::other_texts, ONE) if Complete;
+    13: Work(work::ids_in_another_encoding);
     14: Calls(values::payloads, TWO);
     14: Calls(values::text_payloads, TWO) if Complete;
     14: Calls(values::headers_and_key, TWO) if Complete;
+    14: Calls(values::lone_surrogate_in_a_header, ONE) if Complete && Surrogates;
+    14: Calls(values::values_in_put, ONE) if Complete;
     15: Calls(values::numbers_as_ids, TWO) if DynamicTypes;
     15: Calls(values::object_as_payload, ONE) if DynamicTypes;
-    16: Calls(complete::put, TWO) if Complete;
+    16: Calls(complete::put, ALL) if Complete;
+    16: Calls(refusals::put_fails, ONE) if Complete;
+    16: Calls(refusals::invalid_message_is_not_kept, &["conditions"]) if Complete;
     17: Calls(complete::passes_a_polled_message_on, TWO) if Complete;
     17: Work(work::a_stored_payload_is_not_sent_back);
     18: Calls(cases::stored_message_kills_its_process, ONE);
     18: Calls(complete::handler_sees_its_attempts, TWO) if Complete;
     18: Work(work::crashes_follow_the_policy);
-    19: Work(work::a_slow_handler_holds_up_only_its_context);
-    19: Work(work::polls_only_for_idle_workers);
+    18: Work(work::a_crash_can_use_the_last_attempt);
+    19: Work(polls::a_slow_handler_holds_up_only_its_context);
+    19: Work(polls::polls_only_for_idle_workers);
+    19: Work(polls::polls_one_message_of_a_context);
+    19: Own(polls::polls_again_after_a_result);
+    19: Work(polls::idle_workers_poll_every_second);
     20: Work(work::nothing_starts_beside_an_alone_message_for_one_lease);
     21: Work(work::a_handler_that_outlives_its_session_is_not_started_again);
     22: Own(lifecycle::timeout);
-    23: Work(work::put_wakes_the_workers);
+    23: Own(polls::put_wakes_the_workers);
     24: Work(work::leaves_a_demoted_primary);
     24: Work(work::reconnects);
+    24: Work(refusals::a_failed_poll_is_logged_and_repeated);
+    24: Work(refusals::workers_survive_a_failure_that_is_not_recorded);
+    24: Own(refusals::process_and_put_leave_a_demoted_primary);
     24: Calls(cases::killed_idle_connections, ONE);
     25: Own(lifecycle::work_fails_without_an_inbox);
     26: Own(lifecycle::a_second_signal_ends_the_process) if Signals;

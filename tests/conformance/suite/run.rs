@@ -9,7 +9,7 @@ use crate::{
     driver::{Driver, Example},
     message::{CONSUMERS, Message},
     nats::Nats,
-    process::{GRACE, PATIENCE, PAUSE},
+    process::{PATIENCE, PAUSE, is_within_grace},
     server::Edition,
 };
 
@@ -95,9 +95,16 @@ impl Run {
         self.value(&format!("SELECT ({condition}) IS TRUE"))
     }
 
+    /// Checks an SQL condition. `rule` says in words what it demands.
+    #[track_caller]
+    pub fn demand(&mut self, rule: &str, condition: &str) {
+        assert!(self.holds(condition), "{rule}\n{}", self.stored());
+    }
+
     /// Describes the stored messages, for a failure's report.
     fn stored(&mut self) -> String {
         let sql = "SELECT format(E'\\n  %s: %s, %s attempts', left(idempotence_id, 50), status, attempts)
+                       || CASE status WHEN 'retry' THEN ', due in ' || next_attempt_at - now() ELSE '' END
                        || CASE WHEN leased_until IS NULL THEN '' ELSE ', leased' END
                        || coalesce(', last error: ' || left(split_part(last_error, E'\\n', 1), 200), '')
                    FROM inbox.inbox_messages ORDER BY id LIMIT 10";
@@ -133,7 +140,7 @@ impl Run {
                 last_hope = Instant::now();
             }
             assert!(
-                start.elapsed() < PATIENCE && last_hope.elapsed() < GRACE,
+                start.elapsed() < PATIENCE && is_within_grace(last_hope),
                 "waited {} seconds for {what}\n{}{}",
                 start.elapsed().as_secs(),
                 if is_running {
@@ -150,11 +157,8 @@ impl Run {
 
     pub fn expect_nothing_left(&mut self) {
         self.expect_interruptions(0);
-        assert!(
-            !self.holds("EXISTS (SELECT FROM inbox.inbox_messages)"),
-            "messages are left over. {}",
-            self.stored()
-        );
+        let is_empty = "NOT EXISTS (SELECT FROM inbox.inbox_messages)";
+        self.demand("no message may be left over", is_empty);
     }
 
     /// Checks and resets `interruptions`.
@@ -199,6 +203,12 @@ impl Run {
         assert!(self.call::<bool>("inbox_put", message));
     }
 
+    /// Checks that the inbox knows the message by exactly its id.
+    pub fn expect_duplicate(&mut self, message: &Message) {
+        let is_new: bool = self.call("inbox_put", message);
+        assert!(!is_new, "the client has changed the id of {message:?}");
+    }
+
     /// Stores a message that the next counted failure turns into a dead letter.
     pub fn store_with_one_attempt_left(&mut self, message: &Message) {
         for _ in 1..MAX_ATTEMPTS {
@@ -236,6 +246,12 @@ impl Run {
         );
     }
 
+    pub fn expire_leases(&mut self) {
+        self.execute(
+            "UPDATE inbox.sequenced_message SET leased_until = now() WHERE leased_until > now()",
+        );
+    }
+
     /// Repeats a command until it succeeds. Leases expire only after an interruption.
     pub fn insist(&mut self, command: &str, message: &Message) {
         loop {
@@ -250,7 +266,7 @@ impl Run {
                 "`{command}` of {message:?} fails again and again, and would block its partition: {}",
                 answer.as_deref().unwrap_or("the driver has died")
             );
-            self.execute("UPDATE inbox.sequenced_message SET leased_until = now() WHERE leased_until > now()");
+            self.expire_leases();
         }
     }
 

@@ -26,7 +26,7 @@ pub fn cluster() -> &'static Cluster {
         let cluster = Cluster::builder()
             .fsync(false)
             .setting("max_connections", "500")
-            .setting("log_line_prefix", "%d ")
+            .setting("log_line_prefix", "%d %p ")
             // For the fault `hanging_commit`.
             .setting("synchronous_standby_names", "absent")
             .setting("synchronous_commit", "local")
@@ -42,6 +42,12 @@ pub fn cluster() -> &'static Cluster {
 
 /// Returns what the server has logged for this database.
 pub fn server_log(database: &Database) -> Vec<String> {
+    let lines = log_of_sessions(database).into_iter();
+    lines.map(|(_, line)| line).collect()
+}
+
+/// Does the same, with the process id of each line's session.
+pub fn log_of_sessions(database: &Database) -> Vec<(u32, String)> {
     let (log, prefix) = (
         fs::read(cluster().log_path()).unwrap(),
         format!("{} ", database.name()),
@@ -49,7 +55,10 @@ pub fn server_log(database: &Database) -> Vec<String> {
     // A statement can have several lines, and only the first has the prefix.
     let log = String::from_utf8_lossy(&log).replace("\n\t", " ");
     let lines = log.lines().filter_map(|line| line.strip_prefix(&prefix));
-    lines.map(str::to_owned).collect()
+    lines
+        .filter_map(|line| line.split_once(' '))
+        .filter_map(|(pid, line)| Some((pid.parse().ok()?, line.to_owned())))
+        .collect()
 }
 
 fn create_database(options: &str) -> Database {
@@ -103,6 +112,7 @@ impl Edition {
         database.execute(include_str!("../../../examples/setup.sql"));
         database.execute(include_str!("setup.sql"));
         database.execute(include_str!("handler.sql"));
+        database.execute(include_str!("refusals.sql"));
         database
     }
 }

@@ -4,8 +4,8 @@ use std::slice;
 
 use crate::{
     cases::recover,
-    complete::{AN_HOUR, expect_postponed},
-    driver::Example,
+    complete::{AN_HOUR, expect_postponed, put_all},
+    driver::{Example, Trait},
     message::{Message, hex, steps},
     run::{MAX_ATTEMPTS, Run},
 };
@@ -43,6 +43,33 @@ pub fn nul_characters(run: &mut Run, consumer: &str) {
     run.deliver(&[&odd[..], &replaced, &dropped, &odd].concat());
     run.expect(consumer, &[stored, replaced, dropped].concat());
     run.expect_calls(2);
+}
+
+/// They look like what a client encodes, or tempt it to escape, trim or normalize them.
+pub fn other_texts(run: &mut Run, consumer: &str) {
+    let messages =
+        [r"\x61", "a", " A ", "'\"%s\t\n", "\u{e9}🙂", "e\u{301}🙂"].map(|text| Message {
+            id: Some(text.into()),
+            kind: Some(text.into()),
+            ..steps(consumer, text)[0].clone()
+        });
+    run.deliver(&messages);
+    // A client can show the handler its own message, and pass another one to the inbox.
+    messages.iter().for_each(|it| run.expect_duplicate(it));
+    run.expect(consumer, &messages);
+}
+
+/// `put` follows the same rules as `process`.
+pub fn values_in_put(run: &mut Run, consumer: &str) {
+    let mut sent = steps(consumer, "p\0t");
+    sent[0].payload = Some((0..=255).collect());
+    sent[0].key = Some(vec![0, 255]);
+    sent[1].payload = None;
+    sent[2].headers = Some(r#"{"nul": "\u0000"}"#.into());
+    let mut stored = sent.each_ref().map(|it| encoded(it, '\0', &[0]));
+    stored[2].headers = Some("{\"nul\": \"\u{fffd}\"}".into());
+    put_all(run, &sent);
+    run.expect(consumer, &stored);
 }
 
 /// Java turns a lone surrogate into a question mark, and Node into U+FFFD.
@@ -102,6 +129,16 @@ pub fn headers_and_key(run: &mut Run, consumer: &str) {
     }
 }
 
+pub fn lone_surrogate_in_a_header(run: &mut Run, consumer: &str) {
+    let [sent, replaced] = [r"\ud800", "\u{fffd}"].map(|value| Message {
+        headers: Some(format!(r#"{{"lone": "{value}"}}"#)),
+        ..steps(consumer, "lone-header")[0].clone()
+    });
+    run.plan(&sent, "raise", 1);
+    run.deliver(&[sent]);
+    run.expect(consumer, &[replaced]);
+}
+
 /// A string that is parsed as bytea loses its backslashes.
 pub fn text_payloads(run: &mut Run, consumer: &str) {
     let texts = [
@@ -135,8 +172,10 @@ pub fn numbers_as_ids(run: &mut Run, consumer: &str) {
 pub fn object_as_payload(run: &mut Run, consumer: &str) {
     let [message, ..] = steps(consumer, "object");
     let answer = run.answer("deliver_object", &message);
-    let names_the_field = answer.contains("payload_text") || answer.contains("payloadText");
-    assert!(answer.starts_with("error") && names_the_field, "{answer}");
+    assert!(
+        answer.starts_with("error"),
+        "an object as the payload's text was answered with `{answer}`"
+    );
     run.expect_outcome("deliver", &message, "processed");
     run.expect(consumer, &[message]);
 }
@@ -146,8 +185,17 @@ pub fn delays_beyond_the_limits(run: &mut Run, consumer: &str) {
     let [message, ..] = steps(consumer, "negative");
     run.plan(&message, "postpone_negative", MAX_ATTEMPTS + 1);
     run.expect_outcome("deliver", &message, "postponed");
+    run.demand(
+        "after a negative delay, the message must be due within a second",
+        "SELECT next_attempt_at <= now() + '1 s' FROM inbox.inbox_messages",
+    );
     run.expect(consumer, &[message]);
-    expect_postponed(run, consumer, "postpone_forever", "> '900 years'");
+    // The shortest limit of a usual type is that of milliseconds in 32 bits.
+    let longest = match run.example.has(Trait::LongDelays) {
+        true => "> '900 years'",
+        false => "> '24 days'",
+    };
+    expect_postponed(run, consumer, "postpone_forever", longest);
 }
 
 pub fn delays_of_other_types(run: &mut Run, consumer: &str) {

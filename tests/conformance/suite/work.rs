@@ -2,19 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use inbox_test_support::{Database, wait_for};
+use inbox_test_support::Database;
 
 use crate::{
     message::{Message, hex, steps},
     run::Run,
-    server::server_log,
+    server::{log_of_sessions, server_log},
 };
 
 pub const CONSUMER: &str = "arrival";
 
-// What the command `work` sets, beside a backoff of an hour and a lease of five seconds.
-const CONCURRENCY: usize = 3;
+// What the command `work` sets, beside a backoff of an hour.
+pub const CONCURRENCY: usize = 3;
 const MAX_ATTEMPTS: i32 = 5;
+const LEASE: Duration = Duration::from_secs(5);
 
 /// The advisory lock for which the fault `hang` waits.
 pub const HANDLERS: i32 = 1;
@@ -45,12 +46,16 @@ pub fn first(context: &str) -> Message {
 pub fn store(run: &mut Run, messages: &[Message], crashes: usize) {
     run.execute("BEGIN");
     messages.iter().for_each(|it| run.put(it));
-    for _ in 0..crashes {
+    crash(run, crashes);
+    run.execute("COMMIT");
+}
+
+fn crash(run: &mut Run, times: usize) {
+    for _ in 0..times {
         run.execute(&format!(
             "SELECT inbox.inbox_poll('{CONSUMER}', lease => '0')"
         ));
     }
-    run.execute("COMMIT");
 }
 
 pub fn hang(run: &mut Run, messages: &[Message]) {
@@ -75,15 +80,29 @@ pub fn until(run: &mut Run, condition: &str) {
     run.wait_for(condition, |run| run.holds(condition));
 }
 
+/// Does the same for one that needs at most a lease or a timeout, so that a miss shows sooner.
 #[track_caller]
-pub fn until_waiting(run: &mut Run, lock: i32, sessions: usize) {
-    let condition = format!(
+pub fn soon(run: &mut Run, what: &str, condition: &str) {
+    let start = Instant::now();
+    run.wait_while_possible(
+        what,
+        |run| run.holds(condition),
+        |_| start.elapsed() < 2 * LEASE,
+    );
+}
+
+pub fn are_waiting(lock: i32, sessions: usize) -> String {
+    format!(
         "SELECT count(*) = {sessions} FROM pg_locks JOIN pg_database d ON d.oid = database
          WHERE datname = current_database() AND locktype = 'advisory' AND objid = {lock} AND NOT granted"
-    );
+    )
+}
+
+#[track_caller]
+pub fn until_waiting(run: &mut Run, lock: i32, sessions: usize) {
     let who = if lock == POLLS { "polls" } else { "handlers" };
     let what = format!("exactly {sessions} {who} to be at the point where the suite holds them");
-    run.wait_for(&what, |run| run.holds(&condition));
+    run.wait_for(&what, |run| run.holds(&are_waiting(lock, sessions)));
 }
 
 /// Waits for the condition, but for no backoff, and only while a message can still run.
@@ -112,23 +131,57 @@ pub fn expect(run: &mut Run, messages: &[Message]) {
 pub const STALLED: &str = "FROM pg_stat_activity
     WHERE datname = current_database() AND state = 'idle in transaction' AND query LIKE '%effect(%'";
 
-/// As after a failover, the sessions that the pool has stay read-only, and new ones can write.
-pub fn leaves_a_demoted_primary(run: &mut Run) {
+pub const READ_ONLY: &str = "in a read-only transaction";
+
+/// As after a failover, the sessions that the pool opens from now on stay read-only.
+pub fn demote(run: &mut Run) {
     let role = format!("ALTER ROLE service IN DATABASE {}", run.database.name());
     run.execute(&format!("{role} SET default_transaction_read_only = on"));
     run.kill_connections();
+}
+
+/// Lets new sessions write again.
+pub fn promote(run: &mut Run) {
+    let role = format!("ALTER ROLE service IN DATABASE {}", run.database.name());
+    run.execute(&format!("{role} RESET default_transaction_read_only"));
+}
+
+pub fn leaves_a_demoted_primary(run: &mut Run) {
+    demote(run);
     let messages = steps(CONSUMER, "demoted");
     store(run, &messages, 0);
-    wait_for("a write to be refused", || {
-        (count_in_server_log(run, "in a read-only transaction") > 0).then_some(())
+    run.wait_for("a poll on a new connection", |run| {
+        count_in_server_log(run, READ_ONLY) > 0
     });
-    run.execute(&format!("{role} RESET default_transaction_read_only"));
+    promote(run);
     expect(run, &messages);
 }
 
-fn count_in_server_log(run: &Run, text: &str) -> usize {
+pub fn count_in_server_log(run: &Run, text: &str) -> usize {
     let log = server_log(&run.database);
     log.iter().filter(|line| line.contains(text)).count()
+}
+
+pub fn commit_follows_inbox_done(run: &mut Run) {
+    let earlier = log_of_sessions(&run.database).len();
+    let message = [first("done")];
+    store(run, &message, 0);
+    expect(run, &message);
+    let mut log = log_of_sessions(&run.database).split_off(earlier);
+    log.retain(|(_, line)| line.starts_with("LOG:"));
+    let done = log.iter().position(|(_, line)| line.contains("inbox_done"));
+    let rest = &log[done.expect("the client calls inbox_done")..];
+    let is_commit = |line: &str| {
+        ["COMMIT", ": END"]
+            .iter()
+            .any(|it| line.to_uppercase().contains(it))
+    };
+    let mut session = rest.iter().filter(|(pid, _)| *pid == rest[0].0);
+    assert!(
+        session.clone().take(2).any(|(_, line)| is_commit(line)),
+        "the server has logged this between inbox_done and COMMIT: {}",
+        session.nth(1).map_or("", |(_, line)| line)
+    );
 }
 
 pub fn reconnects(run: &mut Run) {
@@ -143,49 +196,42 @@ pub fn a_handler_that_outlives_its_session_is_not_started_again(run: &mut Run) {
     let (stalled, others) = ([first("stalled")], steps(CONSUMER, "not-stalled"));
     run.plan(&stalled[0], "stall", 1);
     store(run, &stalled, 0);
-    until(run, &format!("SELECT pg_terminate_backend(pid) {STALLED}"));
-    hurry_until(
+    until(run, &format!("EXISTS (SELECT {STALLED})"));
+    // Nothing has failed yet, so only the lease is a reason to log its id.
+    until(
         run,
-        "a failure of the message whose handler is still running",
-        "SELECT last_error LIKE '%still running%' FROM inbox.inbox_messages",
+        "SELECT lease_expired_at IS NOT NULL FROM inbox.inbox_messages",
     );
-    run.expect_calls(1);
-    // The handler of an earlier case has outlived its lease too.
-    let is_named = |line: &str| line.contains("outlived its lease") && line.contains("stalled/1");
-    wait_for("the log to name the handler", || {
-        let log = run.driver.process.log_with("outlived its lease");
-        log.lines().any(is_named).then_some(())
-    });
+    run.driver.process.has_logged("stalled/1", 1);
+    until(run, &format!("SELECT pg_terminate_backend(pid) {STALLED}"));
+    // The first failure can be that of the lost connection.
+    for attempts in 1..=2 {
+        run.skip_backoff();
+        let has_failed = format!(
+            "SELECT last_value > 1 OR (SELECT attempts >= {attempts} FROM inbox.inbox_messages) FROM calls"
+        );
+        soon(
+            run,
+            "a failure of the message whose handler is still running",
+            &has_failed,
+        );
+        run.expect_calls(1);
+    }
+    run.demand(
+        "the client must record a failure, and not leave the message to its lease",
+        "SELECT last_error NOT LIKE 'the lease expired:%' FROM inbox.inbox_messages",
+    );
 
     store(run, &others, 0);
-    until(run, "SELECT count(*) = 3 FROM effect");
+    soon(
+        run,
+        "other messages to run beside that handler",
+        "SELECT count(*) = 3 FROM effect",
+    );
     run.expect_effects(&others);
     run.insist("release", &stalled[0]);
     run.driver.process.has_logged("the handler has ended", 1);
     expect(run, &stalled);
-}
-
-/// Idle workers poll once a second, so only a wake-up brings an effect sooner after their last poll. A slow machine needs
-/// more rounds to show that.
-pub fn put_wakes_the_workers(run: &mut Run) {
-    let is_woken = (0..20).any(|round| {
-        // The first two polls may still be a reaction to the last message.
-        let third_poll = count_in_server_log(run, "inbox_poll") + 3;
-        let mut before_that_poll = Instant::now();
-        wait_for("the workers to be idle", || {
-            let now = Instant::now();
-            if count_in_server_log(run, "inbox_poll") >= third_poll {
-                return Some(());
-            }
-            before_that_poll = now;
-            None
-        });
-        let message = [first(&format!("woken-{round}"))];
-        run.insist("put", &message[0]);
-        expect(run, &message);
-        before_that_poll.elapsed() < Duration::from_millis(900)
-    });
-    assert!(is_woken, "each message has waited for the next poll");
 }
 
 pub fn a_forked_child_ends_at_sigterm(run: &mut Run) {
@@ -196,30 +242,6 @@ pub fn a_forked_child_ends_at_sigterm(run: &mut Run) {
     run.expect_calls(1);
 }
 
-pub fn a_slow_handler_holds_up_only_its_context(run: &mut Run) {
-    let slow = steps(CONSUMER, "slow");
-    let others = ["a", "b", "c", "d"].map(|it| steps(CONSUMER, it)).concat();
-    hang(run, &slow[..1]);
-    store(run, &[&slow[..], &others].concat(), 0);
-    until_waiting(run, HANDLERS, 1);
-    expect(run, &others);
-    unlock(run, HANDLERS);
-    expect(run, &slow);
-}
-
-pub fn polls_only_for_idle_workers(run: &mut Run) {
-    let messages = ["e", "f", "g", "h", "i"]
-        .map(|it| steps(CONSUMER, it))
-        .concat();
-    hang(run, &messages);
-    store(run, &messages, 0);
-    until_waiting(run, HANDLERS, CONCURRENCY);
-    let leased: i64 = run.value("SELECT count(leased_until) FROM inbox.sequenced_message");
-    assert_eq!(usize::try_from(leased), Ok(CONCURRENCY));
-    unlock(run, HANDLERS);
-    expect(run, &messages);
-}
-
 /// A slow machine only makes the other handler later, so it cannot fail this case.
 pub fn nothing_starts_beside_an_alone_message_for_one_lease(run: &mut Run) {
     let (suspect, other) = ([first("suspect")], [first("other")]);
@@ -227,19 +249,29 @@ pub fn nothing_starts_beside_an_alone_message_for_one_lease(run: &mut Run) {
     store(run, &suspect, 1);
     until_waiting(run, HANDLERS, 1);
     store(run, &other, 0);
-    until(run, "EXISTS (SELECT FROM effect)");
-    assert!(run.value::<bool>(
-        "SELECT began_at > leased_until - interval '0.5 s' FROM effect, inbox.sequenced_message WHERE leased_alone"
-    ));
+    soon(
+        run,
+        "another message to start after the lease of one that is alone",
+        "EXISTS (SELECT FROM effect)",
+    );
+    run.demand(
+        "no other handler may start during the lease of a message that is alone",
+        "SELECT began_at > leased_until - interval '0.5 s' FROM effect, inbox.sequenced_message WHERE leased_alone",
+    );
     run.expect_effects(&other);
     unlock(run, HANDLERS);
     expect(run, &suspect);
 }
 
 fn expect_an_hour_of_backoff(run: &mut Run) {
-    until(run, "SELECT attempts = 1 FROM inbox.inbox_messages");
-    assert!(
-        run.value::<bool>("SELECT next_attempt_at > now() + '50 min' FROM inbox.inbox_messages")
+    soon(
+        run,
+        "the first failure",
+        "SELECT attempts > 0 FROM inbox.inbox_messages",
+    );
+    run.demand(
+        "the first failure must be followed by the policy's backoff of an hour",
+        "SELECT attempts = 1 AND next_attempt_at > now() + '50 min' FROM inbox.inbox_messages",
     );
 }
 
@@ -262,17 +294,41 @@ pub fn error_text_in_another_encoding(run: &mut Run) {
     let message = [first("encoding")];
     run.plan(&message[0], "raise", 1);
     store(run, &message, 0);
-    until(
+    soon(
         run,
+        "the failure to be recorded",
         "SELECT last_error IS NOT NULL FROM inbox.inbox_messages",
     );
     let error: String = run.value("SELECT last_error FROM inbox.inbox_messages");
     let has_euro_sign = error.contains('€') || error.to_lowercase().contains("20ac");
     assert!(
         error.contains("the handler failed") && has_euro_sign,
-        "{error}"
+        "the stored error must have the handler's text, with its euro sign or that one's escape: {error}"
     );
     expect(run, &message);
+}
+
+/// With a wrong `client_encoding`, the server reads each byte of UTF-8 as a character of LATIN1.
+pub fn ids_in_another_encoding(run: &mut Run) {
+    let message = [first("Zoë")];
+    run.insist("put", &message[0]);
+    expect(run, &message);
+}
+
+pub fn a_crash_can_use_the_last_attempt(run: &mut Run) {
+    let message = first("last-crash");
+    run.execute("BEGIN");
+    run.put(&message);
+    for _ in 1..MAX_ATTEMPTS {
+        run.execute(&format!(
+            "SELECT inbox.inbox_record_failure('{CONSUMER}', 'last-crash/1', 'last-crash', backoff => '0')"
+        ));
+    }
+    crash(run, 2);
+    run.execute("COMMIT");
+    let is_counted = format!("SELECT attempts = {MAX_ATTEMPTS} FROM inbox.inbox_messages");
+    soon(run, "a poll to count the crash", &is_counted);
+    run.resolve_dead_letter(&message, "lease", "inbox_skip");
 }
 
 pub fn crashes_follow_the_policy(run: &mut Run) {
@@ -298,7 +354,11 @@ pub fn a_stored_payload_is_not_sent_back(run: &mut Run) {
         log.retain(|line| line.contains(&format!(" '{payload}'")) || line.contains(&hex));
         // After an error, the server repeats the statement, into which Django has put the parameters.
         log.retain(|line| !line.starts_with("STATEMENT:"));
-        assert_eq!((run.calls(), log.len()), (2, 2), "{log:#?}");
+        run.expect_calls(2);
+        assert!(
+            log.len() == 2,
+            "only the two calls of `effect` may send the payload, but the server has logged {log:#?}"
+        );
     }
 }
 
@@ -316,10 +376,16 @@ pub fn gives_polled_messages_back_at_sigterm(run: &mut Run) {
     unlock(run, POLLS);
     unlock(run, HANDLERS);
     // A JVM reports the signal in its status.
-    run.driver.process.succeeds();
+    run.driver
+        .process
+        .succeeds_after("SIGTERM and the end of its handlers");
     run.expect_effects(&running[..1]);
     let due: Option<Vec<String>> = run.value(&format!(
         "SELECT array_agg(id ORDER BY id) FROM inbox.inbox_poll('{CONSUMER}') WHERE attempts = 0 AND NOT alone"
     ));
-    assert_eq!(due.unwrap_or_default(), ["late/1", "later/1", "running/2"]);
+    let (due, expected) = (due.unwrap_or_default(), ["late/1", "later/1", "running/2"]);
+    assert!(
+        due == expected,
+        "{expected:?} must be due at once, without an attempt or an expired lease, but only {due:?} are"
+    );
 }
