@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the unchanged example programs of versions 0.3.0, 0.5.0 and 0.6.0. Each must write the expected ledger.
+# Runs the unchanged example programs of versions 0.3.0 to 0.7.0. Each must write the expected ledger.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -8,7 +8,8 @@
 # shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
-cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0 --bin program-for-0-6-0
+cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0 --bin program-for-0-6-0 \
+    --bin program-for-0-7-0
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 inbox_sql=$PWD/client/inbox.sql
@@ -70,7 +71,7 @@ check_0_5() {
     say "ok 0.5.0 $1"
 }
 
-# check_0_6 NAME INSTALL COMMAND…: the same for the programs of 0.6.0. They must end at SIGTERM.
+# check_0_6 NAME INSTALL COMMAND…: the same for the programs since 0.6.0. They must end at SIGTERM.
 check_0_6() {
     create_database
     on_database "$database" --output=/dev/null --command='CREATE SCHEMA inbox; SET search_path = inbox' "$2" \
@@ -87,7 +88,7 @@ check_0_6() {
     wait "$running" || fail "$1 has failed at SIGTERM: $(tail -n 20 "$log")"
     value 'SELECT message_id, context FROM ledger ORDER BY entry' | diff <(printf '%s|order-4711\n' evt-1 evt-2) -
     clean_up
-    say "ok 0.6.0 $1"
+    say "ok ${PWD##*/} $1"
 }
 
 cd tests/programs/0.3.0
@@ -106,4 +107,10 @@ for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"
         "$target/debug/program-for-0-6-0"
     check_0_6 "node, ${install##*[ /]}" "$install" node "$EXAMPLES_BUILD/typescript/0.6.0/worker.js"
     check_0_6 "python, ${install##*[ /]}" "$install" "$venv/bin/python" -B python/worker.py
+done
+
+cd ../0.7.0
+for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+    check_0_6 "rust, ${install##*[ /]}" "$install" env DATABASE_URL="host=$PGHOST port=$PGPORT user=$PGUSER dbname=$database" \
+        "$target/debug/program-for-0-7-0"
 done
