@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::state::{Kind, State};
+use crate::{
+    delivery::BATCH_LIMIT,
+    state::{Kind, State},
+};
 
 mod calls;
 
@@ -71,8 +74,8 @@ impl Consumer {
     #[must_use]
     pub fn in_schema(mut self, schema: impl Into<String>) -> Self {
         self.0.schema = Some(schema.into());
-        // In another inbox, the same id is another message.
-        (self.0.running, self.0.losses) = Default::default();
+        // The workers of another inbox are not those of this consumer.
+        (self.0.pulses, self.0.debts) = Default::default();
         self
     }
 
@@ -112,8 +115,9 @@ impl Consumer {
         self
     }
 
-    /// Sets how often [`work`](Self::work) and [`sweep_until_stopped`](Self::sweep_until_stopped)
-    /// poll while nothing is due. Shorten it for lower latency. The default is one second.
+    /// Sets the longest wait between two polls of [`work`](Self::work) and
+    /// [`sweep_until_stopped`](Self::sweep_until_stopped). The wait starts at 10 ms, and doubles while
+    /// nothing is due. Lengthen it to let a serverless database sleep. The default is one second.
     #[must_use]
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.0.poll_interval = interval;
@@ -134,6 +138,25 @@ impl Consumer {
     #[must_use]
     pub fn stop_with(mut self, token: CancellationToken) -> Self {
         self.0.stop = token;
+        self
+    }
+
+    /// Sets how long [`work`](Self::work) waits for its handlers after the stop. It then drops their
+    /// futures, ends their sessions, and gives their messages back without using an attempt. Keep it
+    /// below the time after which the process is killed, because that counts as a crash. There is no
+    /// limit by default.
+    #[must_use]
+    pub fn shutdown_timeout(mut self, limit: Duration) -> Self {
+        self.0.shutdown_timeout = Some(limit);
+        self
+    }
+
+    /// Sets how many messages may share a transaction in [`work`](Self::work), from 1 to 10,000. The
+    /// handler still gets one at a time. Batches grow while they are fast, and shrink when they are
+    /// slow or fail. After a failure, the handlers of the other messages run again. The default is 1.
+    #[must_use]
+    pub fn batch_size(mut self, messages: usize) -> Self {
+        self.0.batch_size = messages.clamp(1, BATCH_LIMIT);
         self
     }
 }

@@ -12,8 +12,8 @@ use crate::{
 /// The inbox accepts and returns no more messages in one call.
 pub(crate) const BATCH_LIMIT: usize = 10_000;
 
-/// The context and the id of a delivery.
-pub(crate) type Key = (Option<String>, String);
+/// The type and the id, which identify a message of one consumer in one inbox.
+pub(crate) type Key = (String, String);
 
 /// A message from the broker or from a poll, and what the inbox is told about it.
 pub(crate) struct Delivery<'a, 'm> {
@@ -62,9 +62,13 @@ impl<'a, 'm> Delivery<'a, 'm> {
         Self::with(message, true)
     }
 
-    /// Has no type, because a message without one gets the consumer's name when it is stored.
-    pub(crate) fn key(&self) -> Key {
-        (self.context.as_deref().map(Into::into), (*self.id).into())
+    /// A message without a type gets the consumer's name when it is stored.
+    pub(crate) fn key(&self, consumer: &str) -> Key {
+        let message_type = match &*self.message.message_type {
+            "" => consumer,
+            message_type => message_type,
+        };
+        (identifier(message_type).into(), (*self.id).into())
     }
 
     /// Returns whether the inbox may have asked for the content that was left out: the message was

@@ -8,7 +8,7 @@ use crate::{
     delivery::{BATCH_LIMIT, Delivery},
     driver::Driver,
     error::{Conflicts, Error},
-    handler::{HandlerFuture, handle},
+    handler::HandlerFuture,
     inbox::protocol::Scope,
     lower::hand_out_next,
     message::{InstanceNumber, Message},
@@ -21,20 +21,20 @@ use crate::{
 
 /// Processes the released messages of an instance one by one. `inbox_next` needs no round trip
 /// for a lease, and says whether another message is ready.
-pub(crate) async fn drain<'m, D, F>(run: &mut Run<'_, D, F>, instance: InstanceNumber)
+pub(crate) async fn drain<'m, D, F>(
+    run: &mut Run<'_, D, F>,
+    instance: InstanceNumber,
+) -> Result<(), Error>
 where
     D: Driver,
     F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
 {
     for _ in 0..run.consumer.drain_limit {
-        if run.consumer.stop.is_cancelled() {
+        if run.consumer.stop.is_cancelled() || !drain_one(run, instance).await? {
             break;
         }
-        match drain_one(run, instance).await {
-            Ok(true) => {}
-            result => return log_drain(run.consumer, result.err()),
-        }
     }
+    Ok(())
 }
 
 /// Returns whether another message may be ready.
@@ -56,7 +56,7 @@ where
             Err(error) => return Err(error),
         };
         let delivery = run.level.delivery(consumer, &message);
-        return match handle(consumer, work, &mut run.handler, &[&delivery]).await {
+        return match run.handler.handle(consumer, work, &[&delivery]).await {
             Ok(outcome) => {
                 consumer.log(&delivery, Ok(&outcome), None);
                 Ok(outcome.released.is_some())
@@ -78,7 +78,8 @@ pub(crate) async fn drain_contexts<'m, D, F>(
     mut run: Run<'_, D, F>,
     batch: &[Delivery<'_, 'm>],
     results: &[Result<Outcome, Error>],
-) where
+) -> Result<(), Error>
+where
     D: Driver,
     F: for<'t> FnMut(D::Handle<'t>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
 {
@@ -89,15 +90,18 @@ pub(crate) async fn drain_contexts<'m, D, F>(
         .collect();
     run.level = &Protocol;
     for contexts in Vec::from_iter(released).chunks(BATCH_LIMIT) {
-        match sweep(&mut run, BATCH_SIZE, Scope::Contexts(contexts)).await {
-            Ok(swept) if swept.more => break,
-            swept => log_drain(run.consumer, swept.err()),
+        if sweep(&mut run, BATCH_SIZE, Scope::Contexts(contexts))
+            .await?
+            .more
+        {
+            break;
         }
     }
+    Ok(())
 }
 
 /// The caller's own messages are committed, so a failed drain is not its error.
-fn log_drain(consumer: &State, error: Option<Error>) {
+pub(crate) fn log_drain(consumer: &State, error: Option<&Error>) {
     if let Some(error) = error {
         let (consumer, sqlstate) = (&*consumer.name, error.sqlstate());
         warn!(consumer, sqlstate, "released messages are left to a sweep");

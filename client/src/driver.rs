@@ -1,6 +1,6 @@
 //! The drivers, and the connections that a consumer accepts.
 
-use std::{borrow::Cow, marker::PhantomData, ops::DerefMut};
+use std::{borrow::Cow, marker::PhantomData, ops::DerefMut, time::Duration};
 
 use futures_util::future::BoxFuture;
 
@@ -49,6 +49,7 @@ pub trait Driver: Send + 'static {
     /// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
     type Handle<'t>: Executor<'t>;
 
+    /// Fails if the connection is silent.
     #[doc(hidden)]
     fn begin(&mut self) -> BoxFuture<'_, Result<Self::Transaction<'_>, Error>>;
 
@@ -62,13 +63,20 @@ pub trait Driver: Send + 'static {
         check: String,
     ) -> BoxFuture<'c, Result<(), Error>>;
 
-    /// Runs a statement in a transaction of its own.
+    /// Runs a statement in a transaction of its own. Also without a limit, it fails if the connection
+    /// is silent from the start.
     #[doc(hidden)]
     fn autocommit<'c>(
         &'c mut self,
         sql: String,
         values: Vec<Value<'c>>,
+        limit: Option<Duration>,
     ) -> BoxFuture<'c, Result<Vec<Row>, Error>>;
+
+    /// Keeps a pool from handing the connection out again, and tries to cancel its statement. It does
+    /// not wait for the server.
+    #[doc(hidden)]
+    fn abandon(&mut self);
 }
 
 /// A connection for a [`Consumer`](crate::Consumer): a `tokio_postgres::Client`, an

@@ -55,6 +55,10 @@ impl Error {
         Self::Database(source.into())
     }
 
+    pub(crate) fn silent() -> Self {
+        Self::database(Silent)
+    }
+
     pub(crate) fn handler(source: HandlerError) -> Self {
         Self::Handler {
             source,
@@ -96,6 +100,17 @@ impl Error {
     /// Returns whether the server refuses the inbox's writes, as a demoted primary does.
     pub(crate) fn is_read_only(&self) -> bool {
         self.of_inbox().and_then(Self::sqlstate) == Some("25006")
+    }
+
+    /// Returns whether one of the client's own statements has missed its deadline.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.of_inbox()
+            .is_some_and(|error| chain(error).any(|it| it.is::<Silent>()))
+    }
+
+    /// Returns whether this is a deadlock or a `lock_timeout`.
+    pub(crate) fn is_lock_failure(&self) -> bool {
+        matches!(self.sqlstate(), Some("40P01" | "55P03"))
     }
 
     /// Returns whether the inbox cannot be told anything on this connection.
@@ -142,6 +157,10 @@ fn why_not_recorded(error: &Option<Box<Error>>) -> String {
         .map(|it| format!("; the failure could not be recorded: {it}"));
     text.unwrap_or_default()
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("the database has not answered in time")]
+struct Silent;
 
 /// Identifies a message within a batch.
 #[derive(Debug, PartialEq, Eq)]

@@ -27,6 +27,7 @@
 pub(crate) mod call;
 pub(crate) mod lower;
 pub(crate) mod protocol;
+pub(crate) mod session;
 
 pub use self::{
     call::{Call, Recorded, Retries},

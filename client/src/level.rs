@@ -15,6 +15,10 @@ use crate::{
     text::{as_ascii, without_nul},
 };
 
+/// No delay would give a stored message back: it would keep its place at the front, and spin (W9). One
+/// from the broker has no place yet.
+const SHORTEST_POSTPONEMENT: Duration = Duration::from_millis(100);
+
 /// The SQL functions that decide about messages and count their failures.
 pub(crate) trait Level<D: Driver>: Sync {
     /// Returns what these functions are told about a message from the broker.
@@ -62,8 +66,11 @@ pub(crate) async fn open<'c, D: Driver>(
     level: &dyn Level<D>,
     connection: &'c mut D,
     batch: &[&Delivery<'_, '_>],
+    lock_timeout: Option<Duration>,
 ) -> Result<(Work<'c, D>, Vec<Outcome>), Error> {
     let mut work = Work::begin(connection).await?;
+    work.limit = consumer.limit_for(batch[0]);
+    work.lock_timeout = lock_timeout;
     let mut outcomes = Vec::with_capacity(batch.len());
     for part in batch.chunks(BATCH_LIMIT) {
         outcomes.extend(level.decide(consumer, &mut work, part).await?);
@@ -84,10 +91,15 @@ pub(crate) async fn record<D: Driver>(
     let result = match error {
         Error::Handler { source, .. } => {
             let recorded = match Verdict::of(&source) {
-                Some(&Verdict::Postponed(delay)) => level
-                    .postpone(consumer, connection, delivery, delay)
-                    .await
-                    .map(Some),
+                Some(&Verdict::Postponed(mut delay)) => {
+                    if delivery.message.record.is_some() {
+                        delay = delay.max(SHORTEST_POSTPONEMENT);
+                    }
+                    level
+                        .postpone(consumer, connection, delivery, delay)
+                        .await
+                        .map(Some)
+                }
                 verdict => {
                     let is_permanent = verdict.is_some();
                     let excuses_conflicts = !is_permanent && !consumer.counts_conflicts;

@@ -5,24 +5,33 @@
 #[cfg(not(any(feature = "tokio-postgres", feature = "sqlx")))]
 compile_error!("enable the feature `tokio-postgres` or `sqlx`");
 
+mod alarm;
+mod batch;
 mod consumer;
+mod deadline;
+mod debts;
 mod delivery;
 mod drain;
 mod driver;
 mod error;
 mod failure;
+mod gate;
 mod handler;
 pub mod inbox;
-mod lease;
+mod leased;
 mod level;
+mod lock;
 mod lost;
 mod lower;
 mod message;
 mod outcome;
+mod poll;
 mod protocol;
+mod pulse;
 mod put;
 mod run;
 mod running;
+mod session;
 mod state;
 mod sweep;
 mod text;

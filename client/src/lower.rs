@@ -1,7 +1,7 @@
 //! What only `Consumer::plain` and `Consumer::sequence` need: they pass the broker's messages to the
 //! lower level.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -15,6 +15,7 @@ use crate::{
         lower::{self as calls, Decision, Received},
     },
     level::Level,
+    lock::lock,
     message::{InstanceNumber, Message},
     outcome::{Outcome, Status, Work},
     protocol::Protocol,
@@ -76,7 +77,7 @@ impl<D: Driver> Level<D> for Lower {
                 &failure.text,
                 consumer.retries_for(failure),
             );
-            let result = consumer.qualify(call).autocommit(connection).await;
+            let result = consumer.qualify(call).autocommit(connection, None).await;
             Ok(match result.map_err(|it| consumer.classify(it))? {
                 (Recorded::Retry, _) => None,
                 (Recorded::Ignored, _) => Some(Outcome::new(Status::Duplicate)),
@@ -142,7 +143,7 @@ pub(crate) async fn hand_out_next<'c, D: Driver>(
     let next = call(consumer, &mut work, calls::next(&consumer.name, instance)).await?;
     let Some(next) = next else {
         // The call may have changed what other messages wait for.
-        work.commit().await?;
+        work.commit_unhandled().await?;
         return Ok(None);
     };
     work.outcome.released = next.released;
@@ -187,12 +188,7 @@ async fn check_type<D: Driver>(
     work: &mut Work<'_, D>,
     message_type: &str,
 ) -> Result<(), Error> {
-    let types = || {
-        consumer
-            .types
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    };
+    let types = || lock(&consumer.types);
     if types().contains(message_type) {
         return Ok(());
     }
@@ -212,6 +208,6 @@ async fn call<'t, D: Driver, T>(
     work: &'t mut Work<'_, D>,
     call: Call<'t, T>,
 ) -> Result<T, Error> {
-    let result = consumer.qualify(call).run(work.handle()).await;
+    let result = consumer.qualify(call).take_in(work).await;
     result.map_err(|it| consumer.classify(it))
 }

@@ -3,12 +3,15 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
+    time::Duration,
 };
 
 use crate::{
+    deadline::{DEADLINE, within},
     driver::{CHECK_TRANSACTION, Driver},
     error::Error,
     message::InstanceNumber,
+    session::Session,
 };
 
 /// What [`Consumer::begin`](crate::Consumer::begin) returns.
@@ -31,6 +34,12 @@ pub struct Work<'c, D: Driver> {
     /// The last statement before COMMIT. It fails unless the transaction is intact.
     pub(crate) check: String,
     pub(crate) outcome: Outcome,
+    /// How long the take and the COMMIT may last.
+    pub(crate) limit: Option<Duration>,
+    /// The take sets it for the whole transaction.
+    pub(crate) lock_timeout: Option<Duration>,
+    /// The take returns it.
+    pub(crate) session: Session,
 }
 
 impl<'c, D: Driver> Work<'c, D> {
@@ -39,6 +48,9 @@ impl<'c, D: Driver> Work<'c, D> {
             transaction: connection.begin().await?,
             check: CHECK_TRANSACTION.to_owned(),
             outcome: Outcome::new(Status::Processed),
+            limit: None,
+            lock_timeout: None,
+            session: Session::default(),
         })
     }
 
@@ -49,8 +61,16 @@ impl<'c, D: Driver> Work<'c, D> {
     /// [`Error::Database`]: the server has rolled back, for example because an earlier statement
     /// has failed. [`Error::CommitUnknown`]: see there.
     pub async fn commit(self) -> Result<Outcome, Error> {
-        D::commit(self.transaction, self.check).await?;
+        let commit = D::commit(self.transaction, self.check);
+        let answer = within(self.limit, async { Ok(commit.await) }).await;
+        answer.map_err(Error::at_commit)??;
         Ok(self.outcome)
+    }
+
+    /// Commits without a handler, so there are no deferred triggers to wait for.
+    pub(crate) async fn commit_unhandled(mut self) -> Result<Outcome, Error> {
+        self.limit = Some(DEADLINE);
+        self.commit().await
     }
 
     pub(crate) fn handle(&mut self) -> D::Handle<'_> {

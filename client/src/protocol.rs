@@ -38,7 +38,7 @@ impl<D: Driver> Level<D> for Protocol {
     ) -> BoxFuture<'f, Result<Vec<Outcome>, Error>> {
         Box::pin(async move {
             let take = consumer.qualify(calls::take_all(&consumer.name, batch));
-            let (taken, taker) = take.run(work.handle()).await?;
+            let (taken, taker) = take.take_in(work).await?;
             if taken.contains(&true) {
                 work.check = taker.done(consumer.schema.as_deref());
             }
@@ -118,15 +118,16 @@ async fn store<'a, 'm, D: Driver>(
     delivery: &Delivery<'a, 'm>,
     call: impl Fn(&Delivery<'a, 'm>) -> Call<'a, Recorded>,
 ) -> Result<Recorded, Error> {
+    let limit = consumer.limit_for(delivery);
     match consumer
         .qualify(call(delivery))
-        .autocommit(connection)
+        .autocommit(connection, limit)
         .await
     {
         Err(error) if delivery.is_missed(&error) => {
             consumer
                 .qualify(call(&delivery.whole()))
-                .autocommit(connection)
+                .autocommit(connection, limit)
                 .await
         }
         result => result,

@@ -30,7 +30,7 @@ pub(crate) async fn store_all<D: Driver>(
     while let Some(part) = parts.pop() {
         match consumer
             .qualify(put_all(&consumer.name, part))
-            .autocommit(connection)
+            .autocommit(connection, None)
             .await
         {
             Ok(results) => are_new.extend(results),
@@ -46,7 +46,7 @@ pub(crate) async fn store_all<D: Driver>(
             Err(_) => parts.extend(part.chunks(part.len().div_ceil(2)).rev()),
         }
     }
-    consumer.wake.notify_one();
+    consumer.pulses.wake();
     Ok(are_new)
 }
 

@@ -3,21 +3,24 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use crate::{
+    deadline::DEADLINE,
+    debts::Debts,
     delivery::Delivery,
-    error::Error,
-    failure::{Failure, unrecorded},
+    error::{Error, HandlerError},
+    failure::Failure,
     inbox::call::{Call, Retries},
-    lost::{Loss, Losses},
+    lost::Losses,
     outcome::{Outcome, Status},
+    pulse::Pulses,
     running::Running,
+    session::Session,
 };
 
 /// Decides which SQL functions get the messages of the broker.
@@ -50,8 +53,13 @@ pub(crate) struct State {
     pub(crate) poll_interval: Duration,
     pub(crate) drain_limit: usize,
     pub(crate) stop: CancellationToken,
-    /// Wakes an idle worker before its poll interval is over.
-    pub(crate) wake: Arc<Notify>,
+    pub(crate) shutdown_timeout: Option<Duration>,
+    pub(crate) batch_size: usize,
+    pub(crate) pulses: Arc<Pulses>,
+    /// Those of sweeps. Each call of `work` has its own.
+    pub(crate) debts: Arc<Debts>,
+    /// When a batch has last failed to get a lock although it was patient.
+    pub(crate) waited_in_vain: Arc<Mutex<Option<Instant>>>,
     pub(crate) running: Arc<Running>,
     pub(crate) losses: Arc<Losses>,
 }
@@ -72,7 +80,11 @@ impl State {
             poll_interval: Duration::from_secs(1),
             drain_limit: usize::MAX,
             stop: CancellationToken::new(),
-            wake: Arc::default(),
+            shutdown_timeout: None,
+            batch_size: 1,
+            pulses: Arc::default(),
+            debts: Arc::default(),
+            waited_in_vain: Arc::default(),
             running: Arc::default(),
             losses: Arc::default(),
         }
@@ -110,16 +122,34 @@ impl State {
         }
     }
 
-    /// Remembers a message if this error has ended its connection.
-    pub(crate) fn remember(&self, delivery: &Delivery<'_, '_>, error: &Error, is_repeat: bool) {
-        let loss = match unrecorded(error) {
-            Some(failure) if is_repeat || self.kind == Kind::Protocol => Loss::Unrecorded(failure),
-            // With the lower level, a redelivery is a retry, and only the second loss in a row counts.
-            Some(_) => Loss::Suspected,
-            None if is_repeat && error.needs_new_connection() => Loss::Suspected,
-            None => return,
-        };
-        self.losses.add(delivery, loss);
+    /// Returns how long a statement may take that can wait for a handler (W28). A message from the
+    /// broker may wait for its duplicate's handler however long that takes.
+    pub(crate) fn limit_for(&self, delivery: &Delivery<'_, '_>) -> Option<Duration> {
+        delivery
+            .is_leased
+            .then(|| self.lease.saturating_add(DEADLINE))
+    }
+
+    /// Remembers a message whose connection was lost. A leased one is given back instead.
+    pub(crate) fn lose(
+        &self,
+        delivery: &Delivery<'_, '_>,
+        session: &Session,
+        failure: Option<HandlerError>,
+    ) {
+        if !delivery.is_leased {
+            self.losses
+                .add(delivery.key(&self.name), &session.inbox, failure);
+        }
+    }
+
+    pub(crate) fn has_lost_any<'d>(
+        &self,
+        batch: impl IntoIterator<Item = &'d Delivery<'d, 'd>>,
+    ) -> bool {
+        let from_broker = batch.into_iter().filter(|it| !it.is_leased);
+        self.losses
+            .has_any(from_broker.map(|it| it.key(&self.name)))
     }
 
     /// Logs the result for a message, and the SQLSTATE of the error that has led to it. Does not log

@@ -2,27 +2,25 @@
 
 use std::slice;
 
-use tokio::time;
-
 use super::Consumer;
 use crate::{
-    drain::{drain, drain_contexts},
+    batch,
+    drain::{drain, drain_contexts, log_drain},
     driver::Connection,
     error::{Error, HandlerError},
     failure::Failure,
-    handler::{Handle, HandlerFuture, one_by_one},
-    inbox::{self, protocol::Scope},
-    lease::take_next,
+    handler::{Handle, HandlerFuture, for_batches, for_one},
+    inbox,
     level::{open, record_failure},
-    lost::leave_demoted,
+    lost::close_if_useless,
     lower::{hand_out_next, level_of},
     message::{InstanceNumber, Message},
     outcome::{Begun, Outcome, Status, Swept, Work},
-    protocol::Protocol,
+    poll::take_next,
     put::store_all,
     run::Run,
-    state::Kind,
-    sweep::{BATCH_SIZE, sweep},
+    state::{Kind, State},
+    sweep::{BATCH_SIZE, sweep_all},
     worker,
 };
 
@@ -41,7 +39,10 @@ impl Consumer {
     ///   [`Message::postponed`].
     /// - If the handler's connection is lost, you get an error. Repeat the message with this consumer
     ///   and a new connection, and that call records the failure.
-    /// - A pool's connection that refuses to write (25006) is closed, so that the pool replaces it.
+    /// - A pool's connection that refuses to write (25006), or does not answer for 10 seconds, is
+    ///   closed, so that the pool replaces it.
+    /// - If the message is not taken while this consumer's workers are busy, it waits up to 100 ms for
+    ///   them, so that they can catch up.
     /// - With [`sequence`](Self::sequence), the handler also gets the messages that this one has
     ///   released, each in its own transaction.
     ///
@@ -82,14 +83,16 @@ impl Consumer {
         // that the future of a borrowing handler can be sent to another thread.
         F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
     {
-        let handler = one_by_one::<C::Driver, _>(handler);
+        let (consumer, handler) = (&self.0, for_one::<C::Driver, _>(handler));
         let message = message.as_stored();
-        let mut run = Run::new(&self.0, level_of(&self.0), connection.driver(), handler);
-        let result = run.one(&run.level.delivery(&self.0, &message)).await;
-        if let Some(instance) = result.as_ref().ok().and_then(|it| it.released) {
-            drain(&mut run, instance).await;
-        }
-        leave_demoted(connection, result.as_ref().err()).await;
+        let mut run = Run::new(consumer, level_of(consumer), connection.driver(), handler);
+        let result = run.one(&run.level.delivery(consumer, &message)).await;
+        let drained = match result.as_ref().ok().and_then(|it| it.released) {
+            Some(instance) => drain(&mut run, instance).await,
+            None => Ok(()),
+        };
+        drop(run);
+        after_delivery(consumer, connection, slice::from_ref(&result), drained).await;
         result
     }
 
@@ -102,7 +105,11 @@ impl Consumer {
     /// If the handler fails, everything is rolled back. A failure is only ever recorded for one
     /// message: the one that the handler names with [`Message::failed`], or else the one that still
     /// fails after the batch was halved repeatedly, left half first. The others are processed again.
-    /// A batch that deadlocks is halved at once. To avoid that, lock your rows in one order first.
+    ///
+    /// A batch waits 20 ms for a lock, and 500 ms in a second try. It is then halved, which uses no
+    /// attempt, and for a minute no batch gets a second try. To avoid that, lock your rows first and in
+    /// one order.
+    ///
     /// If a batch loses its connection in the handler, its messages run one by one when you repeat it.
     ///
     /// Returns a result for each message, in the same order, as [`process`](Self::process) does.
@@ -136,15 +143,15 @@ impl Consumer {
         F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
     {
         let messages: Vec<_> = messages.iter().map(Message::as_stored).collect();
-        let mut run = Run::new(&self.0, level_of(&self.0), connection.driver(), handler);
+        let (consumer, handler) = (&self.0, for_batches(handler));
+        let mut run = Run::new(consumer, level_of(consumer), connection.driver(), handler);
         let batch: Vec<_> = messages
             .iter()
-            .map(|it| run.level.delivery(&self.0, it))
+            .map(|it| run.level.delivery(consumer, it))
             .collect();
-        let results = run.batch(&batch).await;
-        drain_contexts(run, &batch, &results).await;
-        let mut errors = results.iter().filter_map(|it| it.as_ref().err());
-        leave_demoted(connection, errors.find(|it| it.is_read_only())).await;
+        let results = batch::process(&mut run, &batch).await;
+        let drained = drain_contexts(run, &batch, &results).await;
+        after_delivery(consumer, connection, &results, drained).await;
         results
     }
 
@@ -178,7 +185,7 @@ impl Consumer {
         C: Connection<P>,
     {
         let result = store_all(&self.0, connection.driver(), messages).await;
-        leave_demoted(connection, result.as_ref().err()).await;
+        close_if_useless(connection, result.as_ref().err()).await;
         result
     }
 
@@ -189,11 +196,14 @@ impl Consumer {
     ///
     /// `connect` takes a connection from your pool. A worker keeps it while there are messages, so
     /// the pool needs more than `concurrency` connections if others share it. While the database is
-    /// down, the workers log a warning and try again. They close connections to a demoted primary.
+    /// down, the workers log a warning and try again. They discard connections that have fallen
+    /// silent or lead to a demoted primary.
     ///
     /// If a handler loses its connection, its failure is recorded on a new one. If there is none, the
-    /// message comes back after its [`lease`](Self::lease), and no other handler starts until it has
-    /// finished or has run for another lease.
+    /// message is given back when the database is, and uses no attempt.
+    ///
+    /// After a crash, each message that the process had polled runs alone: no consumer of this process
+    /// polls until it has finished or has run for one [`lease`](Self::lease).
     ///
     /// All handlers run in the calling task. Move blocking or CPU-heavy work to `spawn_blocking`.
     ///
@@ -232,6 +242,16 @@ impl Consumer {
         worker::work(&self.0, connect, concurrency, handler).await
     }
 
+    /// Returns whether [`work`](Self::work) or [`sweep_until_stopped`](Self::sweep_until_stopped) is
+    /// running for this consumer or a clone, for a liveness probe. It is `false` while every worker is
+    /// held by a handler that has outlived its [`lease`](Self::lease).
+    ///
+    /// It runs no SQL. An outage of the database does not affect `work`, because a restart would not help.
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        self.0.pulses.are_alive()
+    }
+
     /// Processes the stored messages of this consumer that are due, each in its own transaction:
     /// released messages, retries, messages from [`put`](Self::put), and those of a crashed process
     /// whose [`lease`](Self::lease) has expired.
@@ -248,11 +268,11 @@ impl Consumer {
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
     {
-        let handler = one_by_one::<C::Driver, _>(handler);
-        let mut run = Run::new(&self.0, &Protocol, connection.driver(), handler);
-        let result = sweep(&mut run, 1, Scope::All).await;
-        leave_demoted(connection, result.as_ref().err()).await;
-        result
+        let (handler, pulse) = (
+            for_one::<C::Driver, _>(handler),
+            self.0.pulses.start(None, self.0.lease, 1),
+        );
+        sweep_all(&self.0, connection, handler, 1, &pulse).await
     }
 
     /// Does the same as [`sweep`](Self::sweep) with up to 100 messages in each transaction. The
@@ -270,13 +290,18 @@ impl Consumer {
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t [&'t Message<'m>]) -> HandlerFuture<'t> + Send,
     {
-        let mut run = Run::new(&self.0, &Protocol, connection.driver(), handler);
-        let result = sweep(&mut run, BATCH_SIZE, Scope::All).await;
-        leave_demoted(connection, result.as_ref().err()).await;
-        result
+        let pulse = self.0.pulses.start(None, self.0.lease, BATCH_SIZE);
+        sweep_all(
+            &self.0,
+            connection,
+            for_batches(handler),
+            BATCH_SIZE,
+            &pulse,
+        )
+        .await
     }
 
-    /// Calls [`sweep`](Self::sweep) at the [`poll_interval`](Self::poll_interval) until the token of
+    /// Calls [`sweep`](Self::sweep) as often as [`work`](Self::work) polls, until the token of
     /// [`stop_with`](Self::stop_with) is cancelled. Run it in its own task.
     ///
     /// # Errors
@@ -291,15 +316,15 @@ impl Consumer {
         C: Connection<P>,
         F: for<'t> FnMut(Handle<'t, C, P>, &'t Message<'m>) -> HandlerFuture<'t> + Send,
     {
-        let mut total = Swept::default();
-        while !self.0.stop.is_cancelled() {
-            let swept = self.sweep(connection, &mut handler).await?;
+        let (consumer, mut total) = (&self.0, Swept::default());
+        let pulse = consumer.pulses.start(Some(1), consumer.lease, 1);
+        let sleep = || pulse.alarm.sleep(consumer.poll_interval);
+        while consumer.stop.run_until_cancelled(sleep()).await.is_some() {
+            let handler = for_one::<C::Driver, _>(&mut handler);
+            let swept = sweep_all(consumer, connection, handler, 1, &pulse).await?;
             total.add(swept);
-            if !swept.more {
-                self.0
-                    .stop
-                    .run_until_cancelled(time::sleep(self.0.poll_interval))
-                    .await;
+            if swept.more {
+                pulse.alarm.ring();
             }
         }
         Ok(total)
@@ -342,11 +367,12 @@ impl Consumer {
     {
         let level = level_of(&self.0);
         let delivery = level.delivery(&self.0, message);
-        let (mut work, outcomes) = open(&self.0, level, connection.driver(), &[&delivery]).await?;
+        let (mut work, outcomes) =
+            open(&self.0, level, connection.driver(), &[&delivery], None).await?;
         work.outcome = outcomes[0].clone();
         Ok(match work.outcome.status {
             Status::Processed => Begun::Work(work),
-            _ => Begun::Done(work.commit().await?),
+            _ => Begun::Done(work.commit_unhandled().await?),
         })
     }
 
@@ -421,7 +447,10 @@ impl Consumer {
     {
         let level = level_of(&self.0);
         let (delivery, failure) = (level.delivery(&self.0, message), Failure::new(error));
-        record_failure(&self.0, level, connection.driver(), &delivery, failure).await
+        let result = record_failure(&self.0, level, connection.driver(), &delivery, failure).await;
+        close_if_useless(connection, result.as_ref().err()).await;
+        self.0.pulses.after_delivery(0).await;
+        result
     }
 
     /// Does the same as [`inbox::install`] in the schema of [`in_schema`](Self::in_schema),
@@ -436,4 +465,24 @@ impl Consumer {
     {
         inbox::install_in(connection.driver(), self.0.schema.as_deref()).await
     }
+}
+
+/// Ends a call of `process` or `process_batch`.
+async fn after_delivery<C: Connection<P>, P>(
+    consumer: &State,
+    connection: &mut C,
+    results: &[Result<Outcome, Error>],
+    drained: Result<(), Error>,
+) {
+    let drain_error = drained.as_ref().err();
+    log_drain(consumer, drain_error);
+    let mut errors = results
+        .iter()
+        .filter_map(|it| it.as_ref().err())
+        .chain(drain_error);
+    let error = errors.find(|it| it.is_silent() || it.is_read_only());
+    close_if_useless(connection, error).await;
+    let is_stored = |it: &&Outcome| matches!(it.status, Status::NotTaken | Status::Buffered);
+    let not_taken = results.iter().flatten().filter(is_stored).count();
+    consumer.pulses.after_delivery(not_taken).await;
 }

@@ -1,12 +1,17 @@
 //! sqlx.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row as _, Transaction, postgres::PgRow,
 };
 
 use super::{Driver, Executor, Row, Value};
-use crate::error::Error;
+use crate::{
+    deadline::{DEADLINE, within},
+    error::Error,
+};
 
 fn read(row: &PgRow) -> Result<Row, sqlx::Error> {
     Ok(Row {
@@ -47,12 +52,12 @@ impl Driver for PgConnection {
     type Handle<'t> = &'t mut PgConnection;
 
     fn begin(&mut self) -> BoxFuture<'_, Result<Transaction<'_, Postgres>, Error>> {
-        Box::pin(async {
+        Box::pin(within(DEADLINE, async {
             // A statement whose future was dropped, as at a timeout, has left its error unread, and
             // BEGIN would report it. A broken connection fails again below.
             _ = self.flush().await;
             Connection::begin(self).await.map_err(Error::database)
-        })
+        }))
     }
 
     fn handle<'t>(transaction: &'t mut Transaction<'_, Postgres>) -> &'t mut PgConnection {
@@ -76,14 +81,18 @@ impl Driver for PgConnection {
         &'c mut self,
         sql: String,
         values: Vec<Value<'c>>,
+        limit: Option<Duration>,
     ) -> BoxFuture<'c, Result<Vec<Row>, Error>> {
-        Box::pin(async move {
+        Box::pin(within(limit, async move {
             // sqlx prepares a statement in one round trip and runs it in another. Outside a
             // transaction, PgBouncer could send them to different sessions.
             let mut transaction = Driver::begin(self).await?;
             let rows = Self::handle(&mut transaction).query(sql, values).await?;
             transaction.commit().await.map_err(Error::at_commit)?;
             Ok(rows)
-        })
+        }))
     }
+
+    /// sqlx cannot close a borrowed connection. Its pool only takes one back that has answered a ping.
+    fn abandon(&mut self) {}
 }

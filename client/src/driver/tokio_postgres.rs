@@ -1,15 +1,18 @@
 //! tokio-postgres.
 
-use std::mem;
+use std::{mem, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tokio_postgres::{
-    Client, Transaction,
+    Client, NoTls, Transaction,
     types::{ToSql, Type},
 };
 
 use super::{Driver, Executor, Row, Value};
-use crate::error::Error;
+use crate::{
+    deadline::{DEADLINE, within},
+    error::Error,
+};
 
 impl Value<'_> {
     /// Returns the parameter with its type. So the server can run the statement in the same round
@@ -58,7 +61,9 @@ impl Driver for Client {
     type Handle<'t> = &'t Transaction<'t>;
 
     fn begin(&mut self) -> BoxFuture<'_, Result<Transaction<'_>, Error>> {
-        Box::pin(async { self.transaction().await.map_err(Error::database) })
+        Box::pin(within(DEADLINE, async {
+            self.transaction().await.map_err(Error::database)
+        }))
     }
 
     fn handle<'t>(transaction: &'t mut Transaction<'_>) -> &'t Transaction<'t> {
@@ -85,10 +90,28 @@ impl Driver for Client {
         &'c mut self,
         sql: String,
         values: Vec<Value<'c>>,
+        limit: Option<Duration>,
     ) -> BoxFuture<'c, Result<Vec<Row>, Error>> {
-        Box::pin(async move {
+        Box::pin(within(limit, async move {
+            if limit.is_none() {
+                // Sent together with the statement, it could make PgBouncer release the session too early.
+                within(DEADLINE, async {
+                    self.batch_execute("").await.map_err(Error::database)
+                })
+                .await?;
+            }
             let values: Vec<_> = values.iter().map(Value::typed).collect();
             Row::all(self.query_typed(&sql, &values).await)
-        })
+        }))
+    }
+
+    fn abandon(&mut self) {
+        let token = self.cancel_token();
+        // This fails if the connection requires TLS.
+        tokio::spawn(
+            async move { tokio::time::timeout(DEADLINE, token.cancel_query(NoTls)).await },
+        );
+        // The crate `postgres` closes its client in this way. Pools then see `is_closed()`.
+        self.__private_api_close();
     }
 }

@@ -212,8 +212,8 @@ pub fn poll(
 #[derive(Clone, Copy)]
 pub(crate) enum Scope<'a> {
     All,
-    /// The first message of each context.
-    Heads,
+    /// Up to so many messages of each context.
+    Runs(usize),
     Contexts(&'a [&'a str]),
 }
 
@@ -226,7 +226,7 @@ pub(crate) fn poll_in<'a>(
 ) -> Call<'a, Vec<Polled>> {
     let (contexts, per_context) = match scope {
         Scope::All => (None, None),
-        Scope::Heads => (None, Some("1".into())),
+        Scope::Runs(length) => (None, Some(length.to_string().into())),
         Scope::Contexts(all) => (Some(all.iter().map(|&it| Some(it.into())).collect()), None),
     };
     let [attempts, backoff] = retries.values();

@@ -360,7 +360,7 @@ async fn g5_a_stored_message_that_ends_its_consumer_holds_up_no_other_context() 
         while inbox.dead_letters().is_empty() {
             inbox.make_due();
             inbox.expire_leases();
-            for _ in 0..2 {
+            for _ in 0..3 {
                 let mut client = inbox.connect().await;
                 let sweep = consumer.sweep(&mut client, |tx, message| {
                     Box::pin(async move {
@@ -376,8 +376,8 @@ async fn g5_a_stored_message_that_ends_its_consumer_holds_up_no_other_context() 
             }
             assert_eq!(inbox.ledger(), ["evt-3"]);
         }
-        // The first crash does not count. After it, the message stays alone.
-        assert_eq!(crashes, 3);
+        // It is given back once. The first expired lease does not count either, but it then stays alone.
+        assert_eq!(crashes, 4);
         let [dead_letter] = &inbox.dead_letters()[..] else {
             panic!("{:?}", inbox.dead_letters());
         };

@@ -71,8 +71,9 @@ async fn a_batch_needs_one_round_trip_for_the_inbox() {
         assert_eq!(requests(), 3, "BEGIN, the inbox, COMMIT");
         for (part, is_named, expected) in [
             (0..100, true, 4),
-            (100..200, true, 8),
-            (200..300, false, 53),
+            // A failure adds a ping. If it is named, a check of the transaction comes too.
+            (100..200, true, 10),
+            (200..300, false, 54),
         ] {
             consumer
                 .process_batch(&mut client, &messages[part], |tx, it| {
@@ -86,7 +87,7 @@ async fn a_batch_needs_one_round_trip_for_the_inbox() {
             .put_batch(&mut client, &messages[300..400])
             .await
             .unwrap();
-        assert_eq!(requests(), 1);
+        assert_eq!(requests(), 2, "a ping, the inbox");
     }
 }
 

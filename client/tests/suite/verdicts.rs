@@ -97,18 +97,21 @@ async fn a_postponed_message_uses_no_attempt_and_comes_back_whole() {
 
         inbox.make_due();
         let mut seen = Vec::new();
-        let sweep = consumer.sweep(&mut client, |tx, message| {
-            seen.push(message.clone());
-            let is_last = seen.len() == 3;
-            Box::pin(async move {
-                write(tx, message).await?;
-                is_last
-                    .then_some(())
-                    .ok_or_else(|| message.postponed(Duration::ZERO))
-            })
-        });
-        let swept = sweep.await.unwrap();
-        assert_eq!((swept.processed, swept.failed), (1, 0));
+        for is_last in [false, false, true] {
+            inbox.wait_for(1, "sequenced_message WHERE next_attempt_at <= now()");
+            let once = consumer.clone().drain_limit(1);
+            let sweep = once.sweep(&mut client, |tx, message| {
+                seen.push(message.clone());
+                Box::pin(async move {
+                    write(tx, message).await?;
+                    is_last
+                        .then_some(())
+                        .ok_or_else(|| message.postponed(Duration::ZERO))
+                })
+            });
+            let swept = sweep.await.unwrap();
+            assert_eq!((swept.processed, swept.failed), (is_last.into(), 0));
+        }
         for mut message in seen {
             message.record = None;
             assert_eq!((message.attempts, &message), (0, &sent));

@@ -1,13 +1,18 @@
 //! Workers process stored messages on many connections.
 
-use std::{collections::HashSet, sync::Mutex, time::Duration};
+use std::{
+    collections::HashSet,
+    mem,
+    sync::{Mutex, OnceLock},
+    time::Duration,
+};
 
 use deadpool_postgres::Pool;
 use inbox_test_support::{Database, start_cluster, wait_for};
 use sequential_inbox_client::{Consumer, Error, Swept};
 use sqlx::PgPool;
 use tokio::task::{JoinHandle, block_in_place};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, types::Type};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -170,15 +175,7 @@ async fn g3_workers_survive_a_database_crash_and_blame_no_message() {
         });
         cluster.start().unwrap();
     });
-    inbox.wait_for(10, "ledger");
-
-    // The four interrupted messages now come alone, one after the other.
-    inbox.execute(
-        "CREATE FUNCTION is_only_suspect() RETURNS boolean LANGUAGE sql AS
-             'SELECT pg_sleep(0.05); SELECT count(*) = 0 FROM sequenced_message WHERE leased_alone';
-         ALTER TABLE ledger ADD CHECK (entry > '005' OR is_only_suspect()) NOT VALID",
-    );
-    inbox.expire_leases();
+    // The four interrupted messages are given back, an hour before their leases would expire.
     inbox.wait_for(30, "ledger");
     stop.cancel();
     assert_eq!(workers.await.unwrap().unwrap().failed, 0);
@@ -273,4 +270,62 @@ async fn a_short_poll_does_not_mean_that_nothing_is_due() {
     stop.cancel();
     drop(client);
     assert_eq!(workers.await.unwrap().unwrap().processed, 3);
+}
+
+/// The first handler that is second in a transaction becomes the culprit, also when it runs again.
+#[tokio::test(flavor = "multi_thread")]
+async fn g5_a_handler_that_breaks_its_batch_harms_no_other_message() {
+    let disconnect = "SELECT pg_terminate_backend(pg_backend_pid())";
+    for fault in ["ROLLBACK", "SELECT 1 / 0", disconnect] {
+        let (inbox, stop) = (Inbox::new(), CancellationToken::new());
+        let billing = Consumer::new("billing").stop_with(stop.clone());
+        let billing = billing.lease(HOUR).give_up_after(1).batch_size(8);
+        let (team, pool) = (billing.clone(), inbox.pool(1));
+        let workers = tokio::spawn(async move {
+            let (last, culprit) = (Mutex::new(0), OnceLock::new());
+            let working = team.work(
+                || pool.get(),
+                1,
+                |tx, message| {
+                    Box::pin(async {
+                        let insert = "INSERT INTO ledger VALUES ($1) RETURNING txid_current()";
+                        let row = tx
+                            .query_typed_one(insert, &[(&message.id, Type::TEXT)])
+                            .await?;
+                        let transaction: i64 = row.get(0);
+                        if mem::replace(&mut *last.lock().unwrap(), transaction) == transaction {
+                            culprit.get_or_init(|| message.id.to_string());
+                        }
+                        if culprit.get().is_some_and(|it| *it == message.id) {
+                            _ = tx.batch_execute(fault).await;
+                        }
+                        Ok(())
+                    })
+                },
+            );
+            working.await.unwrap();
+            culprit.into_inner().unwrap()
+        });
+        // A slow machine needs more rounds until the workers use batches.
+        let mut sent = 0;
+        block_in_place(|| {
+            wait_for("a batch", || {
+                inbox.execute(&format!("SELECT inbox_put('billing', ({sent} + n)::text, NULL, '') FROM generate_series(1, 20) AS n"));
+                sent += 20;
+                inbox.wait_for(0, "inbox_messages WHERE status <> 'dead'");
+                (inbox.count("inbox_dead_letters") > 0).then_some(())
+            })
+        });
+        stop.cancel();
+        let (culprit, dead) = (workers.await.unwrap(), inbox.dead_letters());
+        assert!(
+            dead.len() == 1 && dead[0].starts_with(&format!("{culprit}|1|")),
+            "{dead:?}"
+        );
+        let effects = (
+            inbox.count("ledger"),
+            inbox.count("(SELECT DISTINCT * FROM ledger) AS l"),
+        );
+        assert_eq!(effects, (sent - 1, sent - 1), "{fault}");
+    }
 }

@@ -1,9 +1,17 @@
 //! Drives the Rust client with the line protocol of ../README.md.
 
-use std::{collections::HashMap, env, io, process, sync::LazyLock, time::Duration};
+use std::{
+    collections::HashMap,
+    env, io, mem, process,
+    sync::{
+        LazyLock,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use deadpool_postgres::{Manager, Pool};
-use sequential_inbox_client::{Consumer, HandlerError, Message, Status, inbox};
+use sequential_inbox_client::{Consumer, Error, HandlerError, Message, Outcome, Status, inbox};
 use tokio::{
     runtime::Runtime,
     signal::unix::{SignalKind, signal},
@@ -17,6 +25,8 @@ type Result<T> = std::result::Result<T, HandlerError>;
 const HOUR: Duration = Duration::from_secs(3600);
 
 static SCHEMA: LazyLock<String> = LazyLock::new(|| env::var("INBOX_SCHEMA").unwrap_or_default());
+/// How many consumers are working.
+static TEAMS: AtomicUsize = AtomicUsize::new(0);
 static RELEASE: Notify = Notify::const_new();
 
 #[derive(Debug, thiserror::Error)]
@@ -123,15 +133,37 @@ async fn handle(db: &Transaction<'_>, message: &Message<'_>, name: &str) -> Resu
     Ok(())
 }
 
-fn new_consumer(name: &str) -> Result<Consumer> {
-    let consumer = Consumer::new(name).in_schema(&*SCHEMA);
-    Ok(match env::var("INBOX_TIMEOUT") {
-        Ok(seconds) => consumer.timeout(Duration::from_secs(seconds.parse()?)),
-        Err(_) => consumer,
-    })
+/// The handler of a batch is one handler for the client, so it has to notice itself if one message
+/// has aborted or ended the transaction.
+async fn handle_all(db: &Transaction<'_>, messages: &[&Message<'_>], name: &str) -> Result<()> {
+    for message in messages {
+        handle(db, message, name)
+            .await
+            .map_err(|it| message.failed(it))?;
+        let check = db.batch_execute("SAVEPOINT intact; RELEASE intact").await;
+        check.map_err(|it| message.failed(it))?;
+    }
+    Ok(())
 }
 
-/// Starts the workers, whose end is that of the process. Returns their consumer.
+fn new_consumer(name: &str) -> Result<Consumer> {
+    let mut consumer = Consumer::new(name).in_schema(&*SCHEMA);
+    for (variable, set) in [
+        ("INBOX_TIMEOUT", Consumer::timeout as fn(_, _) -> _),
+        ("INBOX_SHUTDOWN_TIMEOUT", Consumer::shutdown_timeout),
+        ("INBOX_POLL_INTERVAL", Consumer::poll_interval),
+    ] {
+        if let Ok(seconds) = env::var(variable) {
+            consumer = set(consumer, Duration::from_secs_f64(seconds.parse()?));
+        }
+    }
+    if let Ok(size) = env::var("INBOX_BATCH_SIZE") {
+        consumer = consumer.batch_size(size.parse()?);
+    }
+    Ok(consumer)
+}
+
+/// Starts the workers of a consumer, and returns it. The process ends with the last ones.
 fn work(name: &str, pool: &Pool) -> Result<Consumer> {
     let stop = CancellationToken::new();
     let consumer = new_consumer(name)?
@@ -146,25 +178,19 @@ fn work(name: &str, pool: &Pool) -> Result<Consumer> {
         eprintln!("stopping");
     });
     let (team, name, pool) = (consumer.clone(), name.to_owned(), pool.clone());
+    TEAMS.fetch_add(1, SeqCst);
     tokio::spawn(async move {
         let working = team.work(|| pool.get(), 3, |db, it| Box::pin(handle(db, it, &name)));
         let result = working.await.inspect_err(|error| eprintln!("{error}"));
-        process::exit(result.is_err().into());
+        if result.is_err() || TEAMS.fetch_sub(1, SeqCst) == 1 {
+            process::exit(result.is_err().into());
+        }
     });
     Ok(consumer)
 }
 
-async fn deliver(
-    consumer: &Consumer,
-    pool: &Pool,
-    message: &Message<'_>,
-    name: &str,
-) -> Result<&'static str> {
-    let mut client = pool.get().await?;
-    let processing = consumer.process(&mut client, message, |db, it| {
-        Box::pin(handle(db, it, name))
-    });
-    Ok(match processing.await.map(|it| it.status) {
+fn outcome(result: std::result::Result<Outcome, Error>) -> Result<&'static str> {
+    Ok(match result.map(|it| it.status) {
         Ok(Status::Processed) => "processed",
         Ok(Status::NotTaken) => "not_taken",
         Ok(Status::Postponed) => "postponed",
@@ -175,16 +201,40 @@ async fn deliver(
     })
 }
 
+#[derive(Default)]
+struct State {
+    consumers: HashMap<String, Consumer>,
+    queue: Vec<Message<'static>>,
+}
+
 /// Returns the answer to a command that succeeds.
-async fn run(consumers: &mut HashMap<String, Consumer>, pool: &Pool, line: &str) -> Result<String> {
+async fn run(state: &mut State, pool: &Pool, line: &str) -> Result<String> {
     let words: Vec<_> = line.split(' ').collect();
     let (name, message) = (&*text(words[1]).unwrap_or_default(), parse(&words)?);
-    let consumer = consumers.entry(name.into()).or_insert(new_consumer(name)?);
+    let consumer = state
+        .consumers
+        .entry(name.into())
+        .or_insert(new_consumer(name)?);
     match words[0] {
         "deliver" | "deliver_text" => {
-            let outcome = deliver(consumer, pool, &message, name).await?;
-            return Ok(format!("ok {outcome}"));
+            let mut client = pool.get().await?;
+            let processing = consumer.process(&mut client, &message, |db, it| {
+                Box::pin(handle(db, it, name))
+            });
+            return Ok(format!("ok {}", outcome(processing.await)?));
         }
+        "queue" | "queue_text" => state.queue.push(message),
+        "deliver_batch" => {
+            let (messages, mut client) = (mem::take(&mut state.queue), pool.get().await?);
+            let processing = consumer.process_batch(&mut client, &messages, |db, all| {
+                Box::pin(handle_all(db, all, name))
+            });
+            let words = [Ok("ok")]
+                .into_iter()
+                .chain(processing.await.into_iter().map(outcome));
+            return Ok(words.collect::<Result<Vec<_>>>()?.join(" "));
+        }
+        "alive" => return Ok(format!("ok {}", consumer.is_alive())),
         "put" => _ = consumer.put(&mut pool.get().await?, &message).await?,
         "drain" => {
             let mut client = pool.get().await?;
@@ -215,11 +265,11 @@ fn main() -> Result<()> {
         .user(env::var("PGUSER")?)
         .dbname(env::var("PGDATABASE")?);
     let pool = Pool::builder(Manager::new(config, NoTls))
-        .max_size(6)
+        .max_size(10)
         .build()?;
-    let (runtime, mut consumers) = (Runtime::new()?, HashMap::new());
+    let (runtime, mut state) = (Runtime::new()?, State::default());
     for line in io::stdin().lines() {
-        match runtime.block_on(run(&mut consumers, &pool, &line?)) {
+        match runtime.block_on(run(&mut state, &pool, &line?)) {
             Ok(answer) => println!("{answer}"),
             Err(error) => println!("error {error:?}"),
         }
