@@ -64,9 +64,9 @@ conformance() {
         suite "conformance" cargo test "${other_crates[@]}" --test conformance -- "$@"
 }
 
-# No other step waits for this one, so its compiler mostly gets the time that they leave.
+# It compiles for about ten minutes of CPU time, so it starts first, and no other step waits for it.
 check_with_pgrx() {
-    run "compiling for cargo pgrx test" nice -n 5 scripts/check/pgrx.sh build
+    run "compiling for cargo pgrx test" scripts/check/pgrx.sh build
     if scripts/check/pgrx.sh has-copy; then suite "cargo pgrx test" scripts/check/pgrx.sh test; fi
 }
 
