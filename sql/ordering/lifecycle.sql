@@ -205,10 +205,11 @@ DECLARE
 BEGIN
     FOREACH retry IN ARRAY retries LOOP
         -- 1. A has locked the instance, and has listed its retries.
-        -- 2. A resend in another context deletes or replaces one, and commits. Without a line, it needs no lock here.
-        -- 3. A must leave that one alone.
+        -- 2. A resend in another context deletes one, replaces it, or fails again, and commits. Without a line, it
+        --    needs no lock here.
+        -- 3. A must leave that one alone, unless it is still a due retry.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
-        CONTINUE WHEN message.state IS DISTINCT FROM 'FAILED';
+        CONTINUE WHEN (message.state = 'FAILED' AND message.next_attempt_at <= clock_timestamp()) IS NOT TRUE;
         outcome := @extschema@._inbox_requeue(
             declared, @extschema@._inbox_lock_instance(message.sequence_instance_id), message);
         IF outcome <> 'requeued' THEN

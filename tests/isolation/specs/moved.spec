@@ -19,6 +19,8 @@ step r_stop      { LOCK sequenced_message IN EXCLUSIVE MODE; }
 step r_receive   { SELECT decision FROM inbox_receive('second', 'm1', 'order-2', 'p'); }
 step r_force     { SELECT inbox_force(id) FROM sequenced_message; }
 step r_fail      { SELECT inbox_fail('second', 'm1', inbox_sequence('orders', 'order-2')); }
+step r_first_due { SELECT inbox_fail('first', 'm1', 1, retry_after => '0', payload => 'p'); }
+step r_first_dead { SELECT inbox_fail('first', 'm1', inbox_sequence('orders', 'order-2')); }
 step r_m1_in_k   { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'k'), payload => 'p'); }
 step r_m1_in_l   { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'l'), payload => 'p'); }
 step r_m2_in_l   { SELECT inbox_fail('line', 'm2', inbox_sequence('line', 'l'), payload => 'p'); }
@@ -39,6 +41,9 @@ step c_m1_to_l   { SELECT decision FROM inbox_receive('line', 'm1', 'l', 'p'); }
 
 # inbox_next() has listed a retry, which a resend then replaces. It must leave that alone, and not undo the force.
 permutation r_due r_begin r_stop l_next r_receive r_force r_commit l_stored
+
+# The same, but the message becomes a dead letter of the other context. It must stay one.
+permutation r_first_due r_begin r_stop l_next r_first_dead r_commit l_stored
 
 # A retry waits for the claim, and the message fails in another context. The retry must not take it for the old record.
 permutation r_due r_begin r_fail l_retry r_commit l_stored
