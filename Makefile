@@ -73,6 +73,7 @@ chaos: install ## kill consumers, sessions, servers and brokers (DURATION=second
 	@scripts/setup/brokers.sh
 	@$(with_postgres) $(chaos_test) $(DURATION:%=--duration=%)
 	@$(with_postgres) $(chaos_test) --stream=100000
+	@RECOVERY_ROUNDS=3 scripts/examples.sh needs_cpu::
 
 bench: install ## compare the speed with hand-written SQL (ARGS="--only claims")
 	@$(with_postgres) cargo run --quiet --release --package sequential-inbox-bench -- $${ARGS:-}

@@ -59,9 +59,17 @@ rust_tests() {
         --config="target.'cfg(unix)'.runner = ['$root/scripts/lib/test-if-crate.sh', '$2']" "${@:3}"
 }
 
-conformance() {
+conformance_tests() {
     EXAMPLES_BUILD=$target/examples RUST_TEST_THREADS=$conformance_threads \
-        suite "conformance" cargo test "${other_crates[@]}" --test conformance -- "$@"
+        cargo test "${other_crates[@]}" --test conformance -- "$@"
+}
+
+conformance() { suite "conformance" conformance_tests --skip=needs_cpu:: "$@"; }
+
+# A consumer only catches up, and its batches only grow, if the machine has time to spare. So these run by themselves.
+conformance_at_the_end() {
+    wait_for_background
+    suite "recovery and batch sizes" conformance_tests "${@/#/needs_cpu::}"
 }
 
 # It compiles for about ten minutes of CPU time, so it starts first, and no other step waits for it.
@@ -155,6 +163,7 @@ inbox)
     in_background clients conformance "${inbox_cases[@]}" \
         --then rust_tests "other Rust tests" "!($suite_crate)" -- "${tool_tests[@]/#/--skip=}"
     rust_tests "Rust tests of the inbox" "$suite_crate" --tests -- "${tool_tests[@]/#/--skip=}"
+    conformance_at_the_end "${inbox_cases[@]}"
     ;;
 python | node | spring)
     in_background package prepare_package "$1"
@@ -162,6 +171,7 @@ python | node | spring)
     in_background package test_packages "$1"
     cases="$1_cases[@]"
     conformance "${!cases}"
+    conformance_at_the_end "${!cases}"
     ;;
 console)
     in_background setup set_up_browser
@@ -196,9 +206,10 @@ all)
     in_background sql check_sql --then check_with_tools
     in_background packages test_packages spring python node
     in_background services rust_tests "Rust tests of the services" "@($waiting_crates)" --tests
-    in_background clients suite "conformance" scripts/examples.sh \
+    in_background clients suite "conformance" scripts/examples.sh --skip=needs_cpu:: \
         --then rust_tests "other Rust tests" "!($suite_crate|$waiting_crates)"
     rust_tests "Rust tests of the inbox" "$suite_crate" --tests
+    conformance_at_the_end ''
     check_with_pgrx_at_the_end
     ;;
 *) fail "expected quick, inbox, python, node, spring, console, services or tools, not '$1'" ;;

@@ -42,6 +42,9 @@ pub enum Trait {
     Fork,
     CommitCallbacks,
     Parser,
+    Batches,
+    /// Its `process_batch` follows W35 and W37. That of the Rust client is older, and has a handler of its own.
+    AdaptiveBatches,
     LongDelays,
 }
 
@@ -59,6 +62,7 @@ impl Trait {
             "fork" => Self::Fork,
             "commit_callbacks" => Self::CommitCallbacks,
             "parser" => Self::Parser,
+            "batches" => Self::Batches,
             "long_delays" => Self::LongDelays,
             _ => panic!("there is no trait {name}"),
         }
@@ -93,7 +97,7 @@ pub fn python(database: &Database, module: &str) -> Command {
 
 impl Example {
     pub fn has(self, wanted: Trait) -> bool {
-        const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays";
+        const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays batches";
         const PYTHON: &str = "dynamic_types signals fork";
         let yours = env::var("TRAITS").unwrap_or_default();
         let lists: &[&str] = match self {
@@ -115,13 +119,16 @@ impl Example {
                 "escaping_connection commit_callbacks cancellation parser",
             ],
             Self::RustOrYours if your_driver().is_some() => &[&yours],
-            Self::RustOrYours => &["one_connection cancellation long_delays"],
+            Self::RustOrYours => &["one_connection cancellation long_delays batches"],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
             Self::Java => &["surrogates"],
         };
         match wanted {
             Trait::Complete => !matches!(self, Self::Nats | Self::Webhook | Self::Java | Self::Sql),
+            Trait::AdaptiveBatches => {
+                self.has(Trait::Batches) && (self != Self::RustOrYours || your_driver().is_some())
+            }
             Trait::NulCharacters => self != Self::Sql,
             _ => lists
                 .join(" ")

@@ -6,12 +6,16 @@ CREATE TABLE effect (
     began_at timestamptz DEFAULT clock_timestamp(),
     dangling bigint REFERENCES effect DEFERRABLE INITIALLY DEFERRED,
     fault    text,
+    transaction xid8 DEFAULT pg_current_xact_id(),
     entry    bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY
 );
 
 -- The handler of this message meets the fault in its first calls. A sequence counts them, because it survives a rollback.
 CREATE TABLE fault (consumer text, id text, name text, times integer);
 CREATE SEQUENCE calls MINVALUE 0;
+
+-- If it has a row, the first handler of each transaction takes this long.
+CREATE TABLE slowness (seconds float8);
 
 CREATE FUNCTION disconnect() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -35,6 +39,9 @@ BEGIN
     INSERT INTO effect
     VALUES ($1, $2, $3, $4, $5, $6, regexp_replace($7, '\\u(0000|d800)', '\\ufffd', 'gi')::jsonb, $8, $9, DEFAULT,
         CASE planned WHEN 'deferred' THEN -1 END, planned);
+    IF current_setting('suite.has_slept', true) IS DISTINCT FROM 'yes' THEN
+        PERFORM pg_sleep(seconds), set_config('suite.has_slept', 'yes', true) FROM slowness;
+    END IF;
     CASE planned
         WHEN 'sql_error' THEN RAISE check_violation;
         WHEN 'sql_error_with_payload' THEN RAISE check_violation USING MESSAGE = encode($4, 'escape');

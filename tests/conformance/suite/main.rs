@@ -3,17 +3,24 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod batch_comparison;
+mod batches;
 mod cases;
+mod catching_up;
 mod complete;
 mod driver;
 mod handlers;
 mod lifecycle;
 mod message;
 mod nats;
+mod needs_cpu;
+mod outages;
 mod polls;
 mod pooler;
 mod process;
+mod recovery;
 mod refusals;
+mod relay;
 mod report;
 mod rules;
 mod run;

@@ -20,7 +20,17 @@ pub struct Message {
 
 /// Returns the three messages of a context, in their order.
 pub fn steps(consumer: &str, context: &str) -> [Message; 3] {
-    [1, 2, 3].map(|step| Message {
+    [1, 2, 3].map(|number| step(consumer, context, number))
+}
+
+/// Returns more or fewer of them.
+pub fn line(consumer: &str, context: &str, length: usize) -> Vec<Message> {
+    let messages = (1..).map(|number| step(consumer, context, number));
+    messages.take(length).collect()
+}
+
+pub fn step(consumer: &str, context: &str, step: i64) -> Message {
+    Message {
         consumer: consumer.into(),
         id: Some(format!("{context}/{step}")),
         context: (!consumer.ends_with("plain")).then(|| context.into()),
@@ -28,7 +38,7 @@ pub fn steps(consumer: &str, context: &str) -> [Message; 3] {
         kind: Some(format!("step.{step}")),
         position: (consumer == "position").then_some(step),
         ..Message::default()
-    })
+    }
 }
 
 pub fn hex(bytes: &[u8]) -> String {

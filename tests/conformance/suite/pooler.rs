@@ -6,7 +6,6 @@ use throwaway_cluster::PgBouncer;
 use crate::{
     driver::Example,
     rules,
-    run::Run,
     server::{EDITIONS, cluster},
 };
 
@@ -14,7 +13,7 @@ use crate::{
 fn psycopg_conforms_through_pgbouncer() {
     let pgbouncer = PgBouncer::in_front_of(cluster()).unwrap();
     for edition in EDITIONS {
-        rules::check_calls(&mut Run::new(Example::Psycopg, edition, pgbouncer.port()));
+        rules::calls_at(pgbouncer.port(), Example::Psycopg, edition);
     }
 }
 

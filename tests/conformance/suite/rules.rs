@@ -10,11 +10,13 @@ use std::{
 use inbox_test_support::Database;
 
 use crate::{
-    cases, complete,
+    batch_comparison,
+    batches::{self, BATCHES},
+    cases, catching_up, complete,
     driver::{Example, Trait, Trait::*},
     handlers, lifecycle,
     message::CONSUMERS,
-    polls, refusals,
+    outages, polls, refusals,
     report::{MANUAL, Report},
     run::Run,
     server::{Edition, cluster},
@@ -29,6 +31,8 @@ enum Steps {
     Work(fn(&mut Run)),
     /// Starts its own processes, and runs beside other such cases.
     Own(fn(Example, Edition)),
+    /// Does the same, but needs transactions of less than 50 ms, which an overloaded machine does not have.
+    Quick(fn(Example, Edition)),
 }
 
 struct Case {
@@ -51,6 +55,7 @@ macro_rules! cases {
 
 const ALL: &[&str] = &CONSUMERS;
 const TWO: &[&str] = &["plain", "arrival"];
+const PLAIN: &[&str] = &["plain"];
 const ONE: &[&str] = &["arrival"];
 
 const CASES: &[Case] = cases! {
@@ -86,6 +91,7 @@ const CASES: &[Case] = cases! {
     8: Calls(complete::only_bad_content_is_permanent, ONE) if Parser;
     9: Calls(values::delays_beyond_the_limits, TWO) if Complete;
     9: Calls(values::delays_of_other_types, ONE) if DynamicTypes;
+    9: Work(catching_up::postponed_messages_let_others_run);
     10: Calls(cases::invalid_messages, ALL);
     10: Calls(complete::cancelled_take, TWO) if Complete;
     11: Calls(complete::error_has_its_causes, ONE) if Complete;
@@ -117,8 +123,13 @@ const CASES: &[Case] = cases! {
     19: Work(polls::polls_one_message_of_a_context);
     19: Own(polls::polls_again_after_a_result);
     19: Work(polls::idle_workers_poll_every_second);
+    19: Work(catching_up::polls_again_soon_after_an_empty_poll);
+    19: Own(catching_up::the_poll_interval_lets_the_database_sleep);
+    20: Work(catching_up::fresh_messages_run_between_suspects);
+    20: Own(catching_up::one_suspect_at_a_time_in_a_process);
     20: Work(work::nothing_starts_beside_an_alone_message_for_one_lease);
     21: Work(work::a_handler_that_outlives_its_session_is_not_started_again);
+    21: Own(catching_up::one_id_runs_under_two_types_at_once);
     22: Own(lifecycle::timeout);
     23: Own(polls::put_wakes_the_workers);
     24: Work(work::leaves_a_demoted_primary);
@@ -133,6 +144,22 @@ const CASES: &[Case] = cases! {
     26: Work(work::a_forked_child_ends_at_sigterm) if Fork;
     26: Work(work::gives_polled_messages_back_at_sigterm);
     27: Own(lifecycle::installs_into_any_schema_and_keeps_a_newer_inbox);
+    28: Own(outages::a_silent_connection_is_replaced);
+    29: Calls(outages::put_repeats_on_another_connection, ONE) if Complete;
+    30: Work(outages::gives_messages_back_after_an_outage);
+    31: Quick(catching_up::the_reader_yields_to_busy_workers);
+    32: Own(outages::the_shutdown_timeout_gives_messages_back);
+    33: Work(catching_up::says_whether_its_workers_are_alive);
+    34: Calls(batches::messages_share_a_transaction_in_order, PLAIN) if Batches;
+    34: Calls(batches::each_connection_is_revoked_when_its_handler_ends, PLAIN) if Batches && EscapingConnection;
+    35: Calls(batches::a_failure_is_not_recorded_from_a_batch, PLAIN) if AdaptiveBatches;
+    35: Calls(batches::only_the_guilty_message_fails, PLAIN) if Batches;
+    35: Calls(batch_comparison::a_batch_leaves_what_single_messages_leave, ALL) if Batches;
+    36: Calls(batches::a_batch_does_not_wait_for_a_lock, PLAIN) if Batches;
+    37: Calls(batches::few_messages_go_one_by_one, PLAIN) if AdaptiveBatches;
+    37: Calls(batches::the_size_shrinks_after_a_slow_batch_or_a_failure, PLAIN) if AdaptiveBatches;
+    37: Quick(batches::the_size_grows) if AdaptiveBatches;
+    38: Quick(batches::workers_use_batches) if Batches;
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.
@@ -156,12 +183,20 @@ fn calls_for(example: Example) -> Vec<&'static Case> {
 
 pub fn calls(example: Example, edition: Edition) {
     if !calls_for(example).is_empty() {
-        check_calls(&mut Run::new(example, edition, cluster().port()));
+        calls_at(cluster().port(), example, edition);
     }
 }
 
-pub fn check_calls(run: &mut Run) {
-    let (report, edition) = (Report::default(), Edition::of(&run.database));
+/// The example connects to `port`, which leads to the suite's server.
+pub fn calls_at(port: u16, example: Example, edition: Edition) {
+    let variables = [("PGPORT", &*port.to_string()), BATCHES];
+    let database = edition.database();
+    check_calls(&mut Run::with_all(database, example, &variables), edition);
+}
+
+/// The driver must have been started with `BATCHES`.
+pub fn check_calls(run: &mut Run, edition: Edition) {
+    let report = Report::default();
     let mut is_usable = true;
     for case in calls_for(run.example) {
         let Steps::Calls(steps, consumers) = case.steps else {
@@ -228,10 +263,21 @@ fn seated(function: impl FnOnce()) {
 }
 
 pub fn processes(example: Example, edition: Edition) {
+    side_by_side(example, edition, |it| matches!(it, Steps::Own(_)));
+}
+
+/// These rules have nothing to do with the edition.
+pub fn quick_cases(example: Example) {
+    side_by_side(example, Edition::InboxSql, |it| {
+        matches!(it, Steps::Quick(_))
+    });
+}
+
+fn side_by_side(example: Example, edition: Edition, is_of_kind: fn(&Steps) -> bool) {
     let report = Report::default();
     thread::scope(|scope| {
-        for case in cases_for(example, |it| matches!(it, Steps::Own(_))) {
-            let Steps::Own(steps) = case.steps else {
+        for case in cases_for(example, is_of_kind) {
+            let (Steps::Own(steps) | Steps::Quick(steps)) = case.steps else {
                 continue;
             };
             let report = &report;

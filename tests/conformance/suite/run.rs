@@ -53,9 +53,13 @@ impl Run {
     }
 
     /// Starts the example with this environment variable.
-    pub fn with(database: Database, example: Example, (name, value): (&str, &str)) -> Self {
+    pub fn with(database: Database, example: Example, variable: (&str, &str)) -> Self {
+        Self::with_all(database, example, &[variable])
+    }
+
+    pub fn with_all(database: Database, example: Example, variables: &[(&str, &str)]) -> Self {
         let mut command = example.command(&database);
-        command.env(name, value);
+        command.envs(variables.iter().copied());
         let nats = equip(example, &database);
         command.envs(nats.iter().map(|it| ("NATS_URL", it.url())));
         Self {
@@ -77,6 +81,11 @@ impl Run {
         self.observer = database.observer();
         self.interruptions = 0;
         self.database = database;
+    }
+
+    /// Replaces the suite's own session, after a restart of the server.
+    pub fn reconnect(&mut self) {
+        self.observer = self.database.observer();
     }
 
     pub fn value<T: FromSqlOwned>(&mut self, query: &str) -> T {
@@ -178,10 +187,27 @@ impl Run {
     /// Plans a fault of handler.sql for the next calls of this message's handler.
     pub fn plan(&mut self, message: &Message, fault: &str, times: i32) {
         self.execute("DELETE FROM fault; SELECT setval('calls', 0)");
-        let sql = "INSERT INTO fault VALUES ($1, $2, $3, $4)";
+        self.add_fault(message, fault, times);
+    }
+
+    /// Plans one for all its calls, and keeps those of other messages.
+    pub fn plan_always(&mut self, message: &Message, fault: &str) {
+        self.add_fault(message, fault, i32::MAX);
+    }
+
+    fn add_fault(&mut self, message: &Message, fault: &str, times: i32) {
+        let sql = "WITH earlier AS (DELETE FROM fault WHERE (consumer, id) = ($1, $2))
+                   INSERT INTO fault VALUES ($1, $2, $3, $4)";
         self.observer
             .execute(sql, &[&message.consumer, &message.id, &fault, &times])
             .unwrap();
+    }
+
+    /// Makes the first handler of each transaction take this long.
+    pub fn slow_down_transactions(&mut self, seconds: f64) {
+        self.execute(&format!(
+            "DELETE FROM slowness; INSERT INTO slowness VALUES ({seconds})"
+        ));
     }
 
     /// Returns how often the handler was called for the message with the planned fault.
@@ -317,6 +343,20 @@ impl Run {
             }
             None => messages.iter().for_each(|it| self.insist("deliver", it)),
         }
+    }
+
+    /// Passes them to `process_batch` once, and returns the outcomes.
+    #[track_caller]
+    pub fn deliver_batch(&mut self, messages: &[Message]) -> Vec<String> {
+        messages.iter().for_each(|it| self.insist("queue", it));
+        self.deliver_queue(&messages[0])
+    }
+
+    /// Does the same with what the driver has queued. The message only names the consumer.
+    #[track_caller]
+    pub fn deliver_queue(&mut self, message: &Message) -> Vec<String> {
+        let outcomes = self.outcome("deliver_batch", message);
+        outcomes.split(' ').map(str::to_owned).collect()
     }
 
     /// Lets the example poll until the consumer has nothing to process or retry.

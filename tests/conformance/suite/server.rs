@@ -22,22 +22,25 @@ pub enum Edition {
 pub const EDITIONS: [Edition; 2] = [Edition::Extension, Edition::InboxSql];
 
 pub fn cluster() -> &'static Cluster {
-    static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
-        let cluster = Cluster::builder()
-            .fsync(false)
-            .setting("max_connections", "500")
-            .setting("log_line_prefix", "%d %p ")
-            // For the fault `hanging_commit`.
-            .setting("synchronous_standby_names", "absent")
-            .setting("synchronous_commit", "local")
-            .start()
-            .unwrap();
-        cluster
-            .sql("postgres", "CREATE ROLE service LOGIN")
-            .unwrap();
-        cluster
-    });
+    static CLUSTER: LazyLock<Cluster> = LazyLock::new(start_cluster);
     &CLUSTER
+}
+
+/// Starts another server, for a test that stops it.
+pub fn start_cluster() -> Cluster {
+    let cluster = Cluster::builder()
+        .fsync(false)
+        .setting("max_connections", "500")
+        .setting("log_line_prefix", "%d %p ")
+        // For the fault `hanging_commit`.
+        .setting("synchronous_standby_names", "absent")
+        .setting("synchronous_commit", "local")
+        .start()
+        .unwrap();
+    cluster
+        .sql("postgres", "CREATE ROLE service LOGIN")
+        .unwrap();
+    cluster
 }
 
 /// Returns what the server has logged for this database.
@@ -73,14 +76,6 @@ fn create_database(options: &str) -> Database {
 type Templates = [OnceLock<Database>; 2];
 
 impl Edition {
-    pub fn of(database: &Database) -> Self {
-        let query = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'sequential_inbox')";
-        match database.value(query) {
-            true => Self::Extension,
-            false => Self::InboxSql,
-        }
-    }
-
     /// Creates a database with the inbox in the schema `inbox`, which is on no search path.
     pub fn database(self) -> Database {
         static TEMPLATES: Templates = [OnceLock::new(), OnceLock::new()];
@@ -91,6 +86,11 @@ impl Edition {
     pub fn latin1_database(self) -> Database {
         static TEMPLATES: Templates = [OnceLock::new(), OnceLock::new()];
         self.copy(&TEMPLATES, "LATIN1")
+    }
+
+    /// Does the same on another server.
+    pub fn database_on(self, server: &Cluster) -> Database {
+        self.install(Database::bare_on(server))
     }
 
     fn copy(self, templates: &Templates, encoding: &str) -> Database {

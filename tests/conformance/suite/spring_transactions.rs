@@ -3,6 +3,7 @@
 use throwaway_broker::kafka::{Boot, SMALL_JVM};
 
 use crate::{
+    batches::BATCHES,
     driver::{Driver, Example, service},
     message::{Message, steps},
     rules,
@@ -38,7 +39,8 @@ fn with_the_jpa_manager() {
 
 #[test]
 fn with_spring_boot_3() {
-    rules::check_calls(&mut with_jpa(Boot::Three, Edition::Extension));
+    let edition = Edition::Extension;
+    rules::check_calls(&mut with_jpa(Boot::Three, edition), edition);
 }
 
 fn with_jpa(boot: Boot, edition: Edition) -> Run {
@@ -67,7 +69,7 @@ fn start(boot: Boot, edition: Edition, settings: &[(&str, &str)]) -> Run {
     command
         .args(["-cp", &boot.class_path().unwrap()])
         .arg("conformance.SpringDriver")
-        .env("INBOX_BATCH_SIZE", "50")
+        .envs([BATCHES])
         .envs(settings.iter().copied());
     run.example = Example::Spring;
     run.driver = Driver::start(Example::Spring, command);

@@ -1,0 +1,130 @@
+//! The cases in which connections die or fall silent, or in which a shutdown runs out of time.
+
+use std::slice;
+
+use inbox_test_support::wait_for;
+
+use crate::{
+    driver::{Example, Trait},
+    message::{Message, steps},
+    relay::Relay,
+    run::Run,
+    server::{Edition, cluster},
+    work::{self, CONSUMER, HANDLERS, STALLED, first, store, until, until_waiting},
+};
+
+/// No connection is still being opened, which would be a different fault.
+fn silence_a_pooled_connection(run: &mut Run, relay: &Relay) {
+    until(
+        run,
+        "SELECT max(backend_start) < now() - interval '2 s' FROM pg_stat_activity
+         WHERE datname = current_database() AND usename = 'service'",
+    );
+    relay.silence_one();
+}
+
+/// Only a client that gets its connection from the caller may answer with an error first.
+fn put_despite_a_dead_connection(run: &mut Run, message: &Message) {
+    run.insist("put", message);
+    let errors = std::mem::take(&mut run.interruptions);
+    assert!(
+        errors == 0 || run.example.has(Trait::OneConnection),
+        "`put` has failed {errors} times, although the server is up"
+    );
+}
+
+/// It happens to `put`, to `process`, and to the workers' poll.
+pub fn a_silent_connection_is_replaced(example: Example, edition: Edition) {
+    let relay = Relay::start(cluster().port());
+    let run = &mut Run::new(example, edition, relay.port);
+    let messages = ["before", "put", "delivered", "polled"].map(first);
+    run.insist("put", &messages[0]);
+
+    silence_a_pooled_connection(run, &relay);
+    put_despite_a_dead_connection(run, &messages[1]);
+    assert!(relay.has_silenced());
+
+    silence_a_pooled_connection(run, &relay);
+    run.insist("deliver", &messages[2]);
+    assert!(relay.has_silenced());
+    work::start(run, "work");
+    work::expect(run, &messages[..3]);
+
+    let logged = run.driver.process.log().len();
+    silence_a_pooled_connection(run, &relay);
+    wait_for("a poll", || relay.has_silenced().then_some(()));
+    store(run, &messages[3..], 0);
+    work::expect(run, &messages[3..]);
+    wait_for("a line of log about the silent connection", || {
+        (run.driver.process.log().len() > logged).then_some(())
+    });
+}
+
+pub fn put_repeats_on_another_connection(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "stale");
+    for message in &messages {
+        run.kill_connections();
+        put_despite_a_dead_connection(run, message);
+    }
+    run.expect(consumer, &messages);
+    run.interruptions = 0;
+}
+
+/// The server drops the handlers' connections, and then each one that writes to the inbox, until the leases have expired.
+pub fn gives_messages_back_after_an_outage(run: &mut Run) {
+    run.execute(
+        "CREATE TABLE outage (); CREATE TABLE suspect (id text);
+         CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
+         BEGIN
+             PERFORM public.disconnect() FROM public.outage;
+             INSERT INTO public.suspect SELECT NEW.idempotence_id WHERE NEW.leased_alone;
+             RETURN NULL;
+         END $$;
+         CREATE TRIGGER watch AFTER UPDATE ON inbox.sequenced_message FOR EACH ROW EXECUTE FUNCTION watch()",
+    );
+    let messages = ["outage-1", "outage-2", "outage-3"].map(first);
+    work::hang(run, &messages);
+    store(run, &messages, 0);
+    until_waiting(run, HANDLERS, 3);
+    run.execute("INSERT INTO outage DEFAULT VALUES");
+    run.execute(
+        "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
+         WHERE datname = current_database() AND wait_event = 'advisory'",
+    );
+    work::unlock(run, HANDLERS);
+    until(
+        run,
+        "SELECT max(leased_until) < now() FROM inbox.sequenced_message",
+    );
+    run.execute("DELETE FROM outage");
+
+    work::expect(run, &messages);
+    let suspects: i64 = run.value("SELECT count(*) FROM suspect");
+    assert_eq!(suspects, 0, "messages were delivered alone");
+    run.execute("DROP TRIGGER watch ON inbox.sequenced_message");
+}
+
+/// One handler hangs in a statement, and one outside the database.
+pub fn the_shutdown_timeout_gives_messages_back(example: Example, edition: Edition) {
+    let run = &mut Run::with(edition.database(), example, ("INBOX_SHUTDOWN_TIMEOUT", "2"));
+    let [blocked, stalled] = ["blocked", "stalled"].map(first);
+    work::hang(run, slice::from_ref(&blocked));
+    run.plan_always(&stalled, "stall");
+    store(run, &[blocked, stalled], 0);
+    work::start(run, "work");
+    until_waiting(run, HANDLERS, 1);
+    until(run, &format!("EXISTS (SELECT {STALLED})"));
+
+    run.driver.process.signal("TERM");
+    assert!(run.driver.process.succeeds(), "it has failed at SIGTERM");
+    until_waiting(run, HANDLERS, 0);
+    run.expect_effects(&[]);
+    let due: Option<Vec<String>> = run.value(&format!(
+        "SELECT array_agg(id ORDER BY id) FROM inbox.inbox_poll('{CONSUMER}') WHERE attempts = 0 AND NOT alone"
+    ));
+    assert_eq!(
+        due.unwrap_or_default(),
+        ["blocked/1", "stalled/1"],
+        "these must be due at once, without an attempt, and not alone"
+    );
+}
