@@ -7,6 +7,8 @@ import java.io.InputStreamReader;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
 import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.CountDownLatch;
@@ -28,13 +30,13 @@ import org.springframework.transaction.support.TransactionTemplate;
 import sequentialinbox.Inbox;
 
 /**
- * The producer and the listeners of ../src/kafka.rs. Each line of its input is "TOPIC COUNT RATE", where a rate of 0
- * means a backlog. It answers with the messages a second and the p95 of the latency in milliseconds.
+ * The producer and the listeners of ../src/kafka.rs. Each line of its input is "TOPIC COUNT RATE PRODUCTS", where a
+ * rate of 0 means a backlog. It answers with the messages a second and the p95 of the latency in milliseconds.
  */
 @EnableAutoConfiguration
 class Bench {
     private static final int KEYS = 5000;
-    private static final int PRODUCTS = 100_000;
+    private static final int BATCH_SIZE = 50;
     private static final int PAYLOAD_BYTES = 200;
 
     /** The listeners wait until it is open, so that a backlog can build up. */
@@ -43,8 +45,8 @@ class Bench {
     private final JdbcTemplate jdbc;
     private final TransactionTemplate transactions;
     private final KafkaTemplate<byte[], byte[]> producer;
-    private final Inbox.Consumer plain;
-    private final Inbox.Consumer arrival;
+    private final Inbox.Consumer single;
+    private final Inbox.Consumer batches;
     private final Map<String, Integer> lastNumbers = new HashMap<>();
     private volatile Round round;
 
@@ -52,8 +54,9 @@ class Bench {
         this.jdbc = jdbc;
         this.transactions = transactions;
         this.producer = producer;
-        plain = inbox.consumer("plain", it -> handle(it.key(), it.payload())).work(1);
-        arrival = inbox.consumer("arrival", it -> handle(it.key(), it.payload())).work(1);
+        Inbox.Handler handler = it -> handle(it.key(), it.payload());
+        single = inbox.consumer("single", handler).work(1);
+        batches = inbox.consumer("batches", Inbox.Policy.DEFAULT.withBatchSize(BATCH_SIZE), handler).work(1);
     }
 
     public static void main(String[] arguments) throws Exception {
@@ -64,25 +67,26 @@ class Bench {
             for (var line = commands.readLine(); line != null; line = commands.readLine()) {
                 var words = line.split(" ");
                 var bench = beans.getBean(Bench.class);
-                answers.println(bench.measure(words[0], Integer.parseInt(words[1]), Integer.parseInt(words[2])));
+                var numbers = Arrays.stream(words).skip(1).mapToInt(Integer::parseInt).toArray();
+                answers.println(bench.measure(words[0], numbers[0], numbers[1], numbers[2]));
             }
         }
     }
 
     @Bean
     static KafkaAdmin.NewTopics topics() {
-        var topics = Stream.of("hand", "plain", "arrival").map(it -> new NewTopic(it, 12, (short) 1));
+        var topics = Stream.of("hand", "hand-batches", "single", "batches").map(it -> new NewTopic(it, 12, (short) 1));
         return new KafkaAdmin.NewTopics(topics.toArray(NewTopic[]::new));
     }
 
-    private String measure(String topic, int count, int rate) throws InterruptedException {
+    private String measure(String topic, int count, int rate, int products) throws InterruptedException {
         round = new Round(new CountDownLatch(rate == 0 ? 1 : 0), new CountDownLatch(count), new long[count]);
         var begin = System.nanoTime();
         for (int i = 0; i < count; i++) {
             // The latency counts from the planned time, so a stalled producer cannot hide a delay.
             var planned = begin + (rate == 0 ? 0 : i * 1_000_000_000L / rate);
             while (System.nanoTime() < planned) LockSupport.parkNanos(planned - System.nanoTime());
-            send(topic, i, planned);
+            send(topic, i, planned, products);
         }
         producer.flush();
         if (rate == 0) begin = System.nanoTime();
@@ -93,11 +97,11 @@ class Bench {
         return count / seconds + " " + round.latencies[count * 95 / 100] / 1e6;
     }
 
-    private void send(String topic, int index, long planned) {
+    private void send(String topic, int index, long planned, int products) {
         var random = ThreadLocalRandom.current();
         var key = topic + "-" + random.nextInt(KEYS);
         var payload = ByteBuffer.allocate(PAYLOAD_BYTES).putInt(lastNumbers.merge(key, 1, Integer::sum))
-            .putInt(random.nextInt(PRODUCTS)).putInt(index).putLong(planned);
+            .putInt(random.nextInt(products)).putInt(index).putLong(planned);
         var record = new ProducerRecord<>(topic, key.getBytes(UTF_8), payload.array());
         record.headers().add("id", UUID.randomUUID().toString().getBytes(UTF_8));
         producer.send(record);
@@ -110,30 +114,57 @@ class Bench {
             fields.getInt(4), new String(key, UTF_8), fields.getInt(0));
     }
 
+    private static String idOf(ConsumerRecord<byte[], byte[]> record) {
+        return new String(record.headers().lastHeader("id").value(), UTF_8);
+    }
+
     @KafkaListener(topics = "hand", groupId = "hand", containerFactory = "inboxListeners")
     void byHand(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
-        time(record, () -> transactions.executeWithoutResult(status -> {
-            var id = new String(record.headers().lastHeader("id").value(), UTF_8);
+        time(List.of(record), () -> transactions.executeWithoutResult(status -> {
             var claim = "INSERT INTO seen (consumer, id) VALUES ('hand', ?) ON CONFLICT DO NOTHING";
-            if (jdbc.update(claim, id) == 1) handle(record.key(), record.value());
+            if (jdbc.update(claim, idOf(record)) == 1) handle(record.key(), record.value());
         }));
     }
 
-    @KafkaListener(topics = "plain", groupId = "plain", containerFactory = "inboxListeners")
-    void plain(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
-        time(record, () -> plain.process(Inbox.Message.unordered(record)));
+    @KafkaListener(topics = "hand-batches", groupId = "hand-batches", containerFactory = "inboxBatchListeners")
+    void byHandInBatches(List<ConsumerRecord<byte[], byte[]>> records) throws InterruptedException {
+        time(records, () -> {
+            for (int start = 0; start < records.size(); start += BATCH_SIZE) {
+                var batch = records.subList(start, Math.min(start + BATCH_SIZE, records.size()));
+                transactions.executeWithoutResult(status -> handleBatchByHand(batch));
+            }
+        });
     }
 
-    @KafkaListener(topics = "arrival", groupId = "arrival", containerFactory = "inboxListeners")
-    void arrival(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
-        time(record, () -> arrival.process(Inbox.Message.ordered(record)));
+    /** It locks its rows in one order, or the batches of different partitions would deadlock. */
+    private void handleBatchByHand(List<ConsumerRecord<byte[], byte[]>> batch) {
+        var claim = "INSERT INTO seen (consumer, id) SELECT 'hand', unnest(?) ON CONFLICT DO NOTHING RETURNING id";
+        Object ids = batch.stream().map(Bench::idOf).toArray(String[]::new);
+        var claimed = new HashSet<>(jdbc.queryForList(claim, String.class, ids));
+        Object skus = batch.stream().mapToInt(it -> ByteBuffer.wrap(it.value()).getInt(4)).toArray();
+        jdbc.queryForList("SELECT FROM stock WHERE sku = ANY (?) ORDER BY sku FOR NO KEY UPDATE", skus);
+        for (var record : batch) {
+            if (claimed.remove(idOf(record))) handle(record.key(), record.value());
+        }
     }
 
-    private void time(ConsumerRecord<byte[], byte[]> record, Runnable process) throws InterruptedException {
+    @KafkaListener(topics = "single", groupId = "single", containerFactory = "inboxListeners")
+    void single(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
+        time(List.of(record), () -> single.process(Inbox.Message.ordered(record)));
+    }
+
+    @KafkaListener(topics = "batches", groupId = "batches", containerFactory = "inboxBatchListeners")
+    void batches(List<ConsumerRecord<byte[], byte[]>> records) throws InterruptedException {
+        time(records, () -> batches.processBatch(records.stream().map(Inbox.Message::ordered).toList()));
+    }
+
+    private void time(List<ConsumerRecord<byte[], byte[]>> records, Runnable process) throws InterruptedException {
         round.open.await();
         process.run();
-        var fields = ByteBuffer.wrap(record.value());
-        round.latencies[fields.getInt(8)] = System.nanoTime() - fields.getLong(12);
-        round.left.countDown();
+        for (var record : records) {
+            var fields = ByteBuffer.wrap(record.value());
+            round.latencies[fields.getInt(8)] = System.nanoTime() - fields.getLong(12);
+            round.left.countDown();
+        }
     }
 }

@@ -17,16 +17,21 @@ use crate::{
 };
 
 /// The topic and the label of each side. The first is the baseline.
-const SIDES: [(&str, &str); 3] = [
-    ("hand", "hand-written inbox, unordered"),
-    ("plain", "plain consumer"),
-    ("arrival", "arrival ordering"),
+const SIDES: [(&str, &str); 4] = [
+    ("hand", "hand-written, unordered"),
+    ("hand-batches", "hand-written, batches of 50"),
+    ("single", "`process`"),
+    ("batches", "`processBatch`"),
 ];
+/// How many rows the handlers update: all, or few popular ones, for which batches wait on each other.
+const PRODUCTS: usize = 100_000;
+const POPULAR: usize = 500;
 const RATE: usize = 1400;
 const JVM: [&str; 3] = ["-XX:+UseSerialGC", "-Xms512m", "-Xmx512m"];
 
 const SET_UP: &str = "
-SELECT inbox.inbox_declare_sequence('arrival', ordering => 'arrival');
+SELECT inbox.inbox_declare_sequence('single', ordering => 'arrival');
+SELECT inbox.inbox_declare_sequence('batches', ordering => 'arrival');
 CREATE TABLE seen (consumer text, id text, at timestamptz DEFAULT now(), PRIMARY KEY (consumer, id));
 CREATE TABLE effect (serial bigserial, context text, number bigint);
 CREATE TABLE stock (sku integer PRIMARY KEY, available bigint) WITH (fillfactor = 50);
@@ -72,11 +77,17 @@ impl Service {
     }
 
     /// Returns the messages a second, and the p95 in milliseconds. A rate of 0 means a backlog.
-    fn measure(&mut self, topic: &str, count: usize, rate: usize) -> anyhow::Result<(f64, f64)> {
+    fn measure(
+        &mut self,
+        topic: &str,
+        count: usize,
+        rate: usize,
+        products: usize,
+    ) -> anyhow::Result<(f64, f64)> {
         let Child { stdin, stdout, .. } = &mut self.process;
         writeln!(
             stdin.as_mut().context("no input")?,
-            "{topic} {count} {rate}"
+            "{topic} {count} {rate} {products}"
         )?;
         let mut answer = String::new();
         BufReader::new(stdout.as_mut().context("no output")?).read_line(&mut answer)?;
@@ -99,10 +110,10 @@ impl Drop for Service {
 
 pub(crate) fn spring_service(server: &Server) -> anyhow::Result<String> {
     let mut table = format!(
-        "\n| edition | | backlog, messages/s | ratio | p95 at {RATE} messages/s |\n|---|---|--:|--:|--:|\n"
+        "\n| edition | | backlog, messages/s | ratio | ratio with {POPULAR} popular rows | p95 at {RATE} messages/s |\n|---|---|--:|--:|--:|--:|\n"
     );
-    table += &rows(server, "kafka_extension", "extension", EXTENSION)?;
     table += &rows(server, "kafka_file", "`inbox.sql`", INBOX_SQL)?;
+    table += &rows(server, "kafka_extension", "extension", EXTENSION)?;
     Ok(table)
 }
 
@@ -129,25 +140,41 @@ fn rows(
     };
     // The JIT compilers need more than the one round that `turns` leaves out.
     for (topic, _) in SIDES {
-        service.measure(topic, backlog, 0)?;
+        service.measure(topic, backlog, 0, PRODUCTS)?;
     }
-    let mut rates = turns(rounds, SIDES.len(), |side| {
-        Ok(service.measure(SIDES[side].0, backlog, 0)?.0)
-    })?;
-    let mut latencies = turns(rounds, SIDES.len(), |side| {
-        Ok(service.measure(SIDES[side].0, steady, RATE)?.1)
-    })?;
+    let mut measure = |count, rate, products| {
+        turns(rounds, SIDES.len(), |side| {
+            service.measure(SIDES[side].0, count, rate, products)
+        })
+    };
+    let rates = column(&measure(backlog, 0, PRODUCTS)?, |it| it.0);
+    let steady = measure(steady, RATE, PRODUCTS)?;
+    // It is the last, because it shrinks the batches.
+    let popular = column(&measure(backlog / 3, 0, POPULAR)?, |it| it.0);
     workload::verify(&mut session, service.sent)?;
 
-    let ratios: Vec<_> = rates.iter().map(|it| median_ratio(it, &rates[0])).collect();
+    let (held_rates, latencies) = (column(&steady, |it| it.0), column(&steady, |it| it.1));
+    let median = |figures: &[f64]| quantile(&mut figures.to_vec(), 0.5);
     let mut table = String::new();
     for (side, (_, label)) in SIDES.iter().enumerate() {
-        let [rate, p95] = [&mut rates, &mut latencies].map(|it| quantile(&mut it[side], 0.5));
+        let rate = median(&rates[side]);
+        let [ratio, popular] = [&rates, &popular].map(|it| median_ratio(&it[side], &it[0]));
+        // A latency would then only show how long the round was.
+        let p95 = if rate < RATE as f64 || median(&held_rates[side]) < 0.9 * RATE as f64 {
+            "cannot hold that rate".to_owned()
+        } else {
+            format!("{:.0} ms", median(&latencies[side]))
+        };
         writeln!(
             table,
-            "| {edition} | {label} | {rate:.0} | {:.2} | {p95:.0} ms |",
-            ratios[side]
+            "| {edition} | {label} | {rate:.0} | {ratio:.2} | {popular:.2} | {p95} |"
         )?;
     }
     Ok(table)
+}
+
+/// Selects one figure of each round of each side.
+fn column(sides: &[Vec<(f64, f64)>], figure: fn(&(f64, f64)) -> f64) -> Vec<Vec<f64>> {
+    let select = |rounds: &Vec<_>| rounds.iter().map(figure).collect();
+    sides.iter().map(select).collect()
 }

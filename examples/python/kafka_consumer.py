@@ -44,32 +44,39 @@ def read(record: confluent_kafka.Message) -> Message:
     return Message(headers.get("id"), text(key) if key else None, record.value(), message_key=key, headers=headers)
 
 
-def deliver(record: confluent_kafka.Message) -> None:
-    """Repeats the record until the inbox has it, so that no later one overtakes it."""
+def deliver(records: list[confluent_kafka.Message]) -> None:
+    """Repeats the records until the inbox has them all, so that no later one overtakes them."""
     while not stop.is_set():
         try:
-            orders.process(read(record))
+            orders.process_batch([read(it) for it in records])
+        except Exception as error:
+            log.warning("the batch will be repeated after %s", type(error).__name__)  # its text can quote the payload
+            stop.wait(1)
+            continue
+        for record in records:
             with suppress(confluent_kafka.KafkaException):  # after a rebalance, the new owner gets a duplicate
                 kafka.store_offsets(record)
-            return
-        except Exception as error:
-            log.warning("the record will be repeated after %s", type(error).__name__)  # its text can quote the payload
-            stop.wait(1)
+        return
 
 
-orders, stop = Consumer(ConnectionPool(os.environ["DATABASE"], min_size=5, open=True), "orders", reserve), stop_on_signal()
+def fetch() -> list[confluent_kafka.Message]:
+    """Waits for one record, and adds those that have already arrived."""
+    first = kafka.poll(1)
+    events = [] if first is None else [first, *kafka.consume(499, timeout=0)]
+    for problem in filter(None, (it.error() for it in events)):
+        if problem.code() == confluent_kafka.KafkaError._FATAL:
+            raise confluent_kafka.KafkaException(problem)
+        log.warning("Kafka: %s", problem)  # the Kafka client recovers by itself
+    return [it for it in events if it.error() is None]
+
+
+pool = ConnectionPool(os.environ["DATABASE"], min_size=6, open=True)
+orders, stop = Consumer(pool, "orders", reserve, batch_size=50), stop_on_signal()
 settings = {"bootstrap.servers": os.environ["BROKERS"], "group.id": "orders", "auto.offset.reset": "earliest"}
 settings |= {"enable.auto.offset.store": "false"} | dict(it.split("=", 1) for it in sys.argv[1:])
 with closing(confluent_kafka.Consumer(settings)) as kafka:
     kafka.subscribe([os.environ["TOPIC"]])
     (workers := Thread(target=orders.work, args=[4, stop], daemon=True)).start()
     while workers.is_alive():
-        if (record := kafka.poll(1)) is None:
-            continue
-        if (problem := record.error()) is None:
-            deliver(record)
-        elif problem.code() == confluent_kafka.KafkaError._FATAL:
-            raise confluent_kafka.KafkaException(problem)
-        else:  # the Kafka client recovers by itself
-            log.warning("Kafka: %s", problem)
+        deliver(fetch())
 sys.exit(not stop.is_set())  # work() has failed

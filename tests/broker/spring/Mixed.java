@@ -6,8 +6,10 @@ import jakarta.persistence.EntityManagerFactory;
 import java.io.IOException;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
 import java.util.concurrent.ThreadLocalRandom;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -20,6 +22,8 @@ import sequentialinbox.Inbox;
 /**
  * A service for examples/kafka/tests, with the effects of the Spring example. It puts each seventh record and processes
  * the others, and 2% of its handlers fail and 2% postpone. It logs each step of each message.
+ * With {@code --batches=true}, it passes whole polls to processBatch instead, and its handlers fail ten times less often,
+ * so that batches can form.
  */
 @EnableAutoConfiguration
 class Mixed {
@@ -27,15 +31,16 @@ class Mixed {
 
     private final Inbox.Consumer consumer;
 
-    Mixed(Inbox inbox, JdbcTemplate jdbc, EntityManagerFactory entities) {
+    Mixed(Inbox inbox, JdbcTemplate jdbc, EntityManagerFactory entities,
+            @Value("${batches:false}") boolean hasBatches) {
         var jpa = SharedEntityManagerCreator.createSharedEntityManager(entities);
-        consumer = inbox.consumer("orders", POLICY, message -> {
+        consumer = inbox.consumer("orders", POLICY.withBatchSize(hasBatches ? 50 : 1), message -> {
             traceTransaction(message);
             int sku = message.parse(bytes -> Integer.valueOf(new String(bytes, UTF_8).replaceAll("\\D", "")));
             jpa.createNativeQuery("INSERT INTO reservation (message_id, order_id, sku) VALUES (?, ?, ?)")
                 .setParameter(1, message.id()).setParameter(2, message.context()).setParameter(3, sku).executeUpdate();
             jdbc.update("UPDATE stock SET available = available - 1 WHERE sku = ?", sku);
-            var luck = ThreadLocalRandom.current().nextInt(100);
+            var luck = ThreadLocalRandom.current().nextInt(hasBatches ? 1000 : 100);
             trace(message, luck < 2 ? "fails" : luck < 4 ? "postpones" : "is handled");
             if (luck < 2) throw new IOException("503");
             if (luck < 4) throw new Inbox.Postpone(Duration.ofMillis(500));
@@ -46,7 +51,7 @@ class Mixed {
         SpringApplication.run(Mixed.class, arguments);
     }
 
-    @KafkaListener(topics = "${topic}", containerFactory = "${factory:inboxListeners}")
+    @KafkaListener(topics = "${topic}", containerFactory = "${factory:inboxListeners}", autoStartup = "#{!${batches:false}}")
     void listen(ConsumerRecord<byte[], byte[]> record) {
         var message = Inbox.Message.ordered(record);
         trace(message, "arrives as " + message.header("kafka_record"));
@@ -56,6 +61,14 @@ class Mixed {
         } else {
             trace(message, "has the outcome " + consumer.process(message));
         }
+    }
+
+    @KafkaListener(topics = "${topic}", containerFactory = "inboxBatchListeners", autoStartup = "${batches:false}")
+    void listenToPolls(List<ConsumerRecord<byte[], byte[]>> records) {
+        var messages = records.stream().map(Inbox.Message::ordered).toList();
+        messages.forEach(it -> trace(it, "arrives as " + it.header("kafka_record")));
+        var outcomes = consumer.processBatch(messages).iterator();
+        messages.forEach(it -> trace(it, "has the outcome " + outcomes.next()));
     }
 
     private static void traceTransaction(Inbox.Message message) {

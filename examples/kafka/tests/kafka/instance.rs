@@ -20,6 +20,7 @@ use throwaway_broker::kafka::{Boot, SMALL_JVM};
 pub enum Example {
     Rust,
     Python,
+    Node,
     Spring,
     /// `tests/broker/spring/Mixed.java`, with these arguments.
     Mixed(Boot, &'static [&'static str]),
@@ -42,11 +43,20 @@ static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("examples/python/bin/python")
 });
 
+/// The Node example, compiled.
+static NODE_EXAMPLE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let mut script = Command::new("../../scripts/sdk/node.sh");
+    assert!(script.arg("build").status().unwrap().success());
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("examples/typescript/kafka.js")
+});
+
 impl Example {
+    pub const SPRING_BATCHES: Self = Self::Mixed(Boot::Four, &["--batches=true"]);
+
     /// Returns how many members an instance adds to the group.
     pub fn members(self) -> usize {
         match self {
-            Self::Rust | Self::Python => 1,
+            Self::Rust | Self::Python | Self::Node => 1,
             Self::Spring | Self::Mixed(..) => 3,
         }
     }
@@ -87,6 +97,16 @@ impl Example {
                     .args([format!("group.id={database}"), format!("client.id={name}")])
                     .args(HASTY)
                     .arg("auto.commit.interval.ms=200")
+                    .env("DATABASE", format!("{url}&application_name={name}"))
+                    .env("BROKERS", brokers);
+            }
+            Self::Node => {
+                command = Command::new("setpriv");
+                command
+                    .args(["--pdeathsig", "KILL", "node"])
+                    .arg(&*NODE_EXAMPLE)
+                    .args([format!("groupId={database}"), format!("clientId={name}")])
+                    .args(["sessionTimeout=6000", "heartbeatInterval=300"])
                     .env("DATABASE", format!("{url}&application_name={name}"))
                     .env("BROKERS", brokers);
             }

@@ -1,4 +1,4 @@
-//! This example and those for Python and Spring, with a real Kafka broker and a real PostgreSQL.
+//! This example and those for Python, Node and Spring, with a real Kafka broker and a real PostgreSQL.
 
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -56,12 +56,35 @@ fn spring_survives_faults_and_keeps_every_record() {
 }
 
 #[test]
+fn a_spring_batch_listener_survives_faults() {
+    let _servers = share_servers();
+    let mut world = World::with(&CLUSTER, Some(world::INBOX_SQL), Example::SPRING_BATCHES, 2);
+    world.wait_for_group();
+    expect_batches(&mut world);
+    faults::all(&mut world);
+}
+
+#[test]
 fn python_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::Python, 2);
     faults::all(&mut world);
     world.execute("DROP FUNCTION sometimes_fail CASCADE");
     all_codecs(&mut world);
+    expect_batches(&mut world);
+    odd_records(&mut world);
+    assert!(world.instances[0].stop().success());
+}
+
+#[test]
+fn node_survives_faults_and_keeps_every_record() {
+    let _servers = share_servers();
+    let mut world = World::with(&CLUSTER, Some(world::INBOX_SQL), Example::Node, 2);
+    faults::all(&mut world);
+    world.execute("DROP FUNCTION sometimes_fail CASCADE");
+    // Node has zstd only since 22.15.
+    send_with_codecs(&mut world, &["gzip", "snappy", "lz4", "none"]);
+    expect_batches(&mut world);
     odd_records(&mut world);
     assert!(world.instances[0].stop().success());
 }
@@ -79,11 +102,28 @@ fn rust_reads_all_codecs_and_keeps_every_record() {
 }
 
 fn all_codecs(world: &mut World) {
-    for codec in ["gzip", "snappy", "lz4", "zstd", "none"] {
+    send_with_codecs(world, &["gzip", "snappy", "lz4", "zstd", "none"]);
+}
+
+fn send_with_codecs(world: &mut World, codecs: &[&str]) {
+    for codec in codecs {
         world.topic.compress_with(codec);
         world.send(60);
     }
     world.verify();
+}
+
+/// Faults and a slow machine shrink batches to single messages, so it can take some traffic until there is one.
+fn expect_batches(world: &mut World) {
+    inbox_test_support::wait_for("messages that share a transaction", || {
+        let shared = "SELECT count(DISTINCT xmin::text) < count(*) FROM reservation";
+        let has_batches = world.value::<bool>(shared);
+        if !has_batches {
+            world.send(180);
+            world.verify();
+        }
+        has_batches.then_some(())
+    });
 }
 
 fn odd_records(world: &mut World) {
