@@ -44,7 +44,8 @@ BEGIN
         AND (SELECT payload FROM inbox_next(inbox_sequence('orders', 'forced'))) = 'forced', 'a ready message is lost';
     ASSERT (SELECT bool_and(decision = 'duplicate') FROM unnest('{placed,paid,paid,paid,paid,paid,step,step}'::text[],
                 '{done,done,waiting,ready,skipped,forced,step 1,step 4}'::text[]) AS m (type, id),
-            inbox_receive(type, id, CASE type WHEN 'step' THEN 'steps' ELSE 'new' END, "position" => 9)), 'a sequenced claim is lost';
+            inbox_receive(type, id, CASE type WHEN 'step' THEN 'steps' ELSE 'new' END, "position" => substring(id FROM '[0-9]')::bigint)),
+        'a sequenced claim is lost';
     ASSERT (SELECT released FROM inbox_receive('placed', 'p', 'waiting'))
         AND (SELECT payload FROM inbox_next(inbox_sequence('orders', 'waiting'))) = 'waiting', 'a waiting message is lost';
     ASSERT (SELECT released FROM inbox_receive('step', 'step 2', 'steps', "position" => 2))
