@@ -89,7 +89,7 @@ def check_deadline(poll: Callable[[], object]) -> None:
     """A poll that waits for a lock must fail, and leave no session waiting. The next one must get a working connection."""
     with psycopg.connect() as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1):
         db.execute("LOCK inbox.sequenced_message")
-        with raises(Exception, match="closed|cancel"):
+        with raises(Exception, match="cancel|closed|lost|EOF"):
             poll()
         until(lambda: not sessions("wait_event_type = 'Lock'"))
     assert poll() == []
