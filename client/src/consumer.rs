@@ -47,7 +47,7 @@ impl Consumer {
     /// the retries.
     ///
     /// Unlike with [`new`](Self::new), a redelivery retries a failed message at once, and an invalid
-    /// message is an [`Error::InvalidMessage`].
+    /// message is an [`Error::InvalidMessage`](crate::Error::InvalidMessage).
     pub fn plain(name: impl Into<String>) -> Self {
         Self(State {
             kind: Kind::Plain,
