@@ -4114,13 +4114,12 @@ BEGIN
     PERFORM @extschema@._inbox_notify(instances);
 END $$;
 
--- Ends the lease of a message and of its context, so that the next poll starts again at the head. A message that was
--- delivered alone stays so, because it has not shown that it is harmless. Expects the instance to be locked, and locks
--- the records.
+-- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
+-- to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET leased_until = NULL
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
     WHERE m.id = ANY (stored || ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
         WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
@@ -7757,7 +7756,7 @@ END;
 --     'failure'        yes                                                     after the backoff
 --     'crash'          yes, and the message stays alone                        after the backoff
 --     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     'postponement'   no. With a backoff of 0, a suspect stays alone          after the backoff, without jitter
+--     'postponement'   no                                                      after the backoff, without jitter
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
@@ -7770,7 +7769,7 @@ DECLARE
 BEGIN
     message.attempts := coalesce(known.attempts, 0) + counts::integer;
     message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
-    message.leased_alone := cause = 'crash' OR cause = 'postponement' AND backoff = '0' AND known.leased_alone;
+    message.leased_alone := cause = 'crash';
     message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
     message.next_attempt_at := clock_timestamp() + CASE
         WHEN counts THEN @extschema@._inbox_backoff(
@@ -8537,7 +8536,7 @@ BEGIN
     END IF;
 END $$;
 
--- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
+-- Leases a suspect, and makes the next ones yield, and itself if it expires again. One next suspect would not do, because
 -- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
 --
 --     since   as in _inbox_lock_suspect()
@@ -9456,8 +9455,7 @@ COMMENT ON FUNCTION @extschema@.inbox_fail_attempt IS
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0, leased_alone = false
-    WHERE m.id = message.id;
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0 WHERE m.id = message.id;
     PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 

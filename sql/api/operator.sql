@@ -6,8 +6,7 @@
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0, leased_alone = false
-    WHERE m.id = message.id;
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0 WHERE m.id = message.id;
     PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 

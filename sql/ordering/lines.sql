@@ -145,13 +145,12 @@ BEGIN
     PERFORM @extschema@._inbox_notify(instances);
 END $$;
 
--- Ends the lease of a message and of its context, so that the next poll starts again at the head. A message that was
--- delivered alone stays so, because it has not shown that it is harmless. Expects the instance to be locked, and locks
--- the records.
+-- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
+-- to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE @extschema@.sequenced_message m SET leased_until = NULL
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
     WHERE m.id = ANY (stored || ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
         WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));

@@ -29,7 +29,7 @@ END;
 --     'failure'        yes                                                     after the backoff
 --     'crash'          yes, and the message stays alone                        after the backoff
 --     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     'postponement'   no. With a backoff of 0, a suspect stays alone          after the backoff, without jitter
+--     'postponement'   no                                                      after the backoff, without jitter
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
@@ -42,7 +42,7 @@ DECLARE
 BEGIN
     message.attempts := coalesce(known.attempts, 0) + counts::integer;
     message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
-    message.leased_alone := cause = 'crash' OR cause = 'postponement' AND backoff = '0' AND known.leased_alone;
+    message.leased_alone := cause = 'crash';
     message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
     message.next_attempt_at := clock_timestamp() + CASE
         WHEN counts THEN @extschema@._inbox_backoff(

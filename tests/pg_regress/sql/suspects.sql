@@ -52,7 +52,7 @@ ROLLBACK TO clean;
 SELECT c, arrive(c, 's1'), polls(c, lease => '0'), arrive(c, 'f1'), polls(c), gives_back(c, 's1'), polls(c), polls(c) FROM consumers;
 ROLLBACK TO clean;
 
--- Giving back ends the lease and counts nothing. A suspect stays one, and no other message becomes one.
+-- Giving back ends the lease and counts nothing. The message is then no suspect.
 CREATE FUNCTION after_giving_back(consumer text, is_retry boolean, is_suspect boolean, lease interval) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE

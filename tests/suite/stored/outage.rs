@@ -162,14 +162,14 @@ fn a_delay_of_0_gives_the_rest_of_a_poll_back() {
 }
 
 #[test]
-fn a_suspect_that_is_given_back_stays_alone() {
+fn a_message_that_is_given_back_is_not_alone() {
     for_each_consumer(|session, consumer| {
         session.put(&message(consumer, 1));
         expect_poll(session, consumer, "alone", "f");
         session.let_time_pass("2 hours");
         expect_poll(session, consumer, "alone", "t");
         postpone(session, &reference(consumer, 1), "0", "retry");
-        expect_poll(session, consumer, "alone, attempts", "t|0");
+        expect_poll(session, consumer, "alone, attempts", "f|0");
         session.process(&reference(consumer, 1));
     });
 }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Event, Fate, Verdict, require};
 use crate::{
-    history::{Call, Delay, Poll, Retry},
+    history::{Call, Poll, Retry},
     message::{Message, NO_CONTEXT},
     world::Answer,
 };
@@ -21,8 +21,6 @@ pub struct Leases<'a> {
     alone: HashSet<&'static Message>,
     /// The messages whose lease may have expired while they were alone. They stay alone.
     crashed: HashSet<&'static Message>,
-    /// The messages that were delivered alone, and have at most been given back since. They stay alone, too.
-    suspects: HashSet<&'static Message>,
     /// The attempts of a message that was last polled alone, if nothing has happened to it since.
     attempts_alone: HashMap<&'static Message, u32>,
     /// The failures and crashes that may count against a message.
@@ -51,9 +49,6 @@ impl<'a> Leases<'a> {
                 let counts = !is_free || !event.says("retry");
                 if call.is_protocol() {
                     self.give_back(message, event.answer);
-                }
-                if !matches!(call, Call::Postpone(_, Delay::None)) {
-                    self.suspects.remove(message);
                 }
                 self.forgive(message);
                 *self.attempts.entry(message).or_default() += u32::from(counts);
@@ -107,9 +102,7 @@ impl<'a> Leases<'a> {
         require(attempts <= *allowed, "blamed without a failure", || {
             event.describe()
         })?;
-        let is_first = self.polled.insert(message)
-            && !self.crashed.contains(message)
-            && !self.suspects.contains(message);
+        let is_first = self.polled.insert(message) && !self.crashed.contains(message);
         let before = self.attempts_alone.remove(message);
         if !is_alone(event) {
             let has_crashed = before.is_some_and(|it| it < attempts);
@@ -117,7 +110,6 @@ impl<'a> Leases<'a> {
         }
         *allowed += 1;
         self.alone.insert(message);
-        self.suspects.insert(message);
         self.attempts_alone.insert(message, attempts);
         if poll.expires {
             self.crashed.insert(message);
