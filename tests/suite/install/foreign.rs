@@ -32,10 +32,13 @@ fn assert_refused(database: &Database, namesakes: &[String], script: &str) {
     let mut expected: Vec<_> = created
         .map(|create| name(create.splitn(3, ' ').last().unwrap()))
         .collect();
-    let error = session.batch_execute(script).unwrap_err();
-    let error = server_error(&error);
-    assert_eq!(error.code().code(), "42710", "{error}");
-    let mut named: Vec<_> = error.detail().unwrap().split("; ").map(name).collect();
+    // It refuses nothing if the release already had all of today's objects.
+    let mut named = Vec::new();
+    if let Err(error) = session.batch_execute(script) {
+        let error = server_error(&error);
+        assert_eq!(error.code().code(), "42710", "{error}");
+        named.extend(error.detail().unwrap().split("; ").map(name));
+    }
     named.sort();
     expected.sort();
     assert_eq!(named, expected);
