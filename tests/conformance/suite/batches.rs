@@ -74,6 +74,17 @@ pub fn only_the_guilty_message_fails(run: &mut Run, kind: &str) {
     }
 }
 
+/// After the ROLLBACK, the next handler would write outside the inbox's transaction, and its COMMIT would keep that.
+pub fn no_handler_runs_after_the_transaction_has_ended(run: &mut Run, kind: &str) {
+    let messages = for_new_consumer(kind, "ended", 4);
+    run.plan(&messages[1], "rollback", i32::MAX);
+    run.plan_always(&messages[2], "commit");
+    let outcomes = run.deliver_batch(&messages);
+    assert_eq!(outcomes, [PROCESSED, "retry", "retry", PROCESSED]);
+    run.execute("DELETE FROM fault");
+    run.expect(&messages[0].consumer, &messages);
+}
+
 /// The third handler needs a lock, which is released only when the first two have committed.
 pub fn a_batch_does_not_wait_for_a_lock(run: &mut Run, kind: &str) {
     let messages = for_new_consumer(kind, "locked", 4);

@@ -152,6 +152,7 @@ const CASES: &[Case] = cases! {
     33: Work(catching_up::says_whether_its_workers_are_alive);
     34: Calls(batches::messages_share_a_transaction_in_order, PLAIN) if Batches;
     34: Calls(batches::each_connection_is_revoked_when_its_handler_ends, PLAIN) if Batches && EscapingConnection;
+    34: Calls(batches::no_handler_runs_after_the_transaction_has_ended, PLAIN) if Batches;
     35: Calls(batches::a_failure_is_not_recorded_from_a_batch, PLAIN) if AdaptiveBatches;
     35: Calls(batches::only_the_guilty_message_fails, PLAIN) if Batches;
     35: Calls(batch_comparison::a_batch_leaves_what_single_messages_leave, ALL) if Batches;
