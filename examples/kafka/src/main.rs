@@ -88,13 +88,21 @@ async fn sweep(
     pool: &Pool,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    while pause(stop).await {
+    // A sweep skips a context that the reader has locked for a moment, so the first waits are short.
+    let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(1));
+    let mut wait = longest;
+    while stop.run_until_cancelled(sleep(wait)).await.is_some() {
         let swept = async {
             Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
         };
-        if let Err(error) = swept.await {
-            eprintln!("the sweep will be repeated: {error}");
-        }
+        wait = match swept.await {
+            Ok(swept) if swept.processed > 0 => shortest,
+            Ok(_) => longest.min(2 * wait),
+            Err(error) => {
+                eprintln!("the sweep will be repeated: {error}");
+                longest
+            }
+        };
     }
     Ok(())
 }
