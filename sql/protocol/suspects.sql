@@ -74,7 +74,7 @@ BEGIN
     END IF;
 END $$;
 
--- Leases a suspect, and makes the next ones yield, and itself if it expires again. One next suspect would not do, because
+-- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
 -- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
 --
 --     since   as in _inbox_lock_suspect()
