@@ -202,13 +202,16 @@ all)
     in_background spring prepare_package spring --then set_up_kafka
     prepare --workspace --exclude="$extension"
 
-    # Many tests wait often, so five groups run at once. More would slow each test down, towards its timeouts.
+    # Many tests wait often, so four groups run at once. More would slow each test down, towards its timeouts.
     in_background sql check_sql --then check_with_tools
     in_background packages test_packages spring python node
-    in_background services rust_tests "Rust tests of the services" "@($waiting_crates)" --tests
-    in_background clients suite "conformance" scripts/examples.sh --skip=needs_cpu:: \
+    in_background services rust_tests "Rust tests of the services" "@($waiting_crates)" --tests \
         --then rust_tests "other Rust tests" "!($suite_crate|$waiting_crates)"
     rust_tests "Rust tests of the inbox" "$suite_crate" --tests
+
+    # The clients have leases of seconds, and their tests keep two cores busy by themselves.
+    wait_for_background --except packages
+    suite "conformance" scripts/examples.sh --skip=needs_cpu::
     conformance_at_the_end ''
     check_with_pgrx_at_the_end
     ;;

@@ -22,7 +22,9 @@ fn firsts(prefix: &str, count: usize) -> Vec<Message> {
 }
 
 /// The broker's reader gets the context's lock as the handler ends, so the next poll finds nothing.
-pub fn polls_again_soon_after_an_empty_poll(run: &mut Run) {
+pub fn polls_again_soon_after_an_empty_poll(example: Example, edition: Edition) {
+    let run = &mut Run::new(example, edition, cluster().port());
+    work::start(run, "work");
     let is_soon = (0..ROUNDS).any(|round| {
         let messages = steps(CONSUMER, &format!("busy-{round}"));
         work::hang(run, &messages[..1]);

@@ -31,7 +31,7 @@ enum Steps {
     Work(fn(&mut Run)),
     /// Starts its own processes, and runs beside other such cases.
     Own(fn(Example, Edition)),
-    /// Does the same, but needs transactions of less than 50 ms, which an overloaded machine does not have.
+    /// Does the same, but needs short transactions, which an overloaded machine does not have.
     Quick(fn(Example, Edition)),
 }
 
@@ -123,7 +123,7 @@ const CASES: &[Case] = cases! {
     19: Work(polls::polls_one_message_of_a_context);
     19: Own(polls::polls_again_after_a_result);
     19: Work(polls::idle_workers_poll_every_second);
-    19: Work(catching_up::polls_again_soon_after_an_empty_poll);
+    19: Quick(catching_up::polls_again_soon_after_an_empty_poll);
     19: Own(catching_up::the_poll_interval_lets_the_database_sleep);
     20: Work(catching_up::fresh_messages_run_between_suspects);
     20: Own(catching_up::one_suspect_at_a_time_in_a_process);
