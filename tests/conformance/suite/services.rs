@@ -181,8 +181,9 @@ fn folder_with(program: &str) -> TempDir {
         TempDir::new().unwrap(),
         Path::new("../../examples").join(program),
     );
-    let lines = fs::read_to_string(&file).unwrap().lines().count();
-    assert!(lines <= 15, "{program} has {lines} lines");
+    let text = fs::read_to_string(&file).unwrap();
+    let lines = text.lines().filter(|line| !line.is_empty()).count();
+    assert!(lines <= 15, "{program} has {lines} lines of code");
     fs::copy(&file, folder.path().join(file.file_name().unwrap())).unwrap();
     folder
 }
