@@ -44,11 +44,16 @@ fn no_content_is_in_the_statistics() {
 
 #[test]
 fn an_upgrade_removes_content_from_the_statistics() {
-    let extensions = RELEASED.map(|it| format!("CREATE EXTENSION sequential_inbox VERSION '{it}'"));
+    // Version 0.7.0 was the first to keep content out of them.
+    let since = RELEASED.iter().skip_while(|&&it| it != "0.7.0").count();
+    let leaking = &RELEASED[..RELEASED.len() - since];
+    let create = |it| format!("CREATE EXTENSION sequential_inbox VERSION '{it}'");
+    let extensions: Vec<_> = leaking.iter().map(create).collect();
     let extensions = extensions.iter().map(|it| (Edition::Extension, &**it));
+    let files = &RELEASED_INBOX_SQL[..RELEASED_INBOX_SQL.len() - since];
     // A managed server has no superuser.
     let owner = "SET ROLE pg_database_owner";
-    for (edition, install) in extensions.chain(RELEASED_INBOX_SQL.map(|it| (Edition::InboxSql, it)))
+    for (edition, install) in extensions.chain(files.iter().map(|&it| (Edition::InboxSql, it)))
     {
         let session = &mut Session::new(&Database::bare_on(server()));
         if matches!(edition, Edition::InboxSql) {
