@@ -40,8 +40,10 @@ impl Size {
         self.set(match messages {
             1 if size == 1 && took <= FAST => self.current + 0.01,
             1 => self.current,
-            _ if took > FAST => self.current * SLOW.div_duration_f64(took).min(0.95),
-            _ if messages >= size => self.current + 1.0,
+            _ if took > SLOW => self
+                .current
+                .min(messages as f64 * SLOW.div_duration_f64(took)),
+            _ if took <= FAST && messages >= size => self.current + 1.0,
             _ => self.current,
         });
     }
@@ -77,10 +79,12 @@ mod tests {
         size.succeeded(9, FAST);
         assert_eq!(size.get(), 10, "only a full batch counts");
         assert_eq!(after(size, 100, 1), 50);
-        assert_eq!(after(size, 1, 51), 47);
-        assert_eq!(after(size, 1, 400), 23);
+        assert_eq!(after(size, 100, 200), 50);
+        assert_eq!(after(size, 1, 400), 25);
+        size.succeeded(50, 2 * SLOW);
+        assert_eq!(size.get(), 25, "another batch that began at 50");
         size.batch_failed();
-        assert_eq!(size.get(), 16);
+        assert_eq!(size.get(), 17);
         assert_eq!(after(size, 1, 60_000), 1);
         assert_eq!(after(size, 299, 1), 1);
         assert_eq!(after(size, 1, 1), 4);

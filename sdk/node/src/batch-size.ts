@@ -19,9 +19,9 @@ export class BatchSize {
     return this.#size < MIN_BATCH ? 1 : Math.floor(this.#size);
   }
 
-  afterBatch(ms: number, wasFull: boolean): void {
-    if (ms > FAST_MS) this.#set(this.#size * Math.min(0.95, SLOW_MS / ms));
-    else if (wasFull) this.#set(this.#size + 1);
+  afterBatch(ms: number, count: number): void {
+    if (ms > SLOW_MS) this.#set(Math.min(this.#size, (count * SLOW_MS) / ms));
+    else if (ms <= FAST_MS && count >= this.current) this.#set(this.#size + 1);
   }
 
   afterFailedBatch(): void {

@@ -95,7 +95,7 @@ export class Processor {
 
   /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
   async #processBatch(jobs: Job[]): Promise<Outcome[]> {
-    const [start, isFull] = [performance.now(), jobs.length >= this.size.current];
+    const start = performance.now();
     let running: Job | undefined;
     try {
       const areTaken = await this.#transact(async (transaction) => {
@@ -109,7 +109,7 @@ export class Processor {
         for (const loan of loans) loan.checkComplete();
         return results;
       }, BATCH_LOCK_TIMEOUT_MS);
-      this.size.afterBatch(performance.now() - start, isFull);
+      this.size.afterBatch(performance.now() - start, jobs.length);
       return areTaken.map((it) => (it ? "processed" : "not_taken"));
     } catch {
       if (this.#cancellation) throw this.#cancellation;

@@ -35,9 +35,9 @@ class Size:
         return int(self.value) if self.value >= SMALLEST else 1
 
     def after_batch(self, messages: int, seconds: float) -> None:
-        if seconds > FAST_SECONDS:
-            self.set(self.value * min(0.95, LONGEST_SECONDS / seconds))
-        elif messages >= self.messages():
+        if seconds > LONGEST_SECONDS:
+            self.set(min(self.value, messages * LONGEST_SECONDS / seconds))
+        elif seconds <= FAST_SECONDS and messages >= self.messages():
             self.set(self.value + 1)
 
     def after_failed_batch(self) -> None:

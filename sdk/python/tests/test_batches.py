@@ -85,7 +85,7 @@ def test_the_size_follows_failures_and_times() -> None:
         size.after_single(0.05)
     size.after_single(0)
     assert size.value == 4
-    for count, seconds, expected in (4, 0.05, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.06, 5.7), (5, 0.4, 2.85), (4, 9, 1):
+    for count, seconds, expected in (4, 0.05, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.2, 6), (5, 0.4, 2.5), (5, 0.4, 2.5), (4, 9, 1):
         size.after_batch(count, seconds)
         assert size.value == approx(expected)
     size.set(6)

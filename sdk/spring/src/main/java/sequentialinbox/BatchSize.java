@@ -6,6 +6,7 @@ final class BatchSize {
     static final int SMALLEST = 4;
 
     private static final long FAST_MILLIS = 50;
+    private static final long SLOW_MILLIS = 200;
 
     private final int most;
     private int hundredths;
@@ -30,9 +31,9 @@ final class BatchSize {
     }
 
     synchronized void afterBatch(int count, long millis) {
-        if (millis > FAST_MILLIS) {
-            set(hundredths * Math.min(0.95, 200.0 / millis));
-        } else if (count >= hundredths / 100) {
+        if (millis > SLOW_MILLIS) {
+            set(Math.min(hundredths, 100.0 * count * SLOW_MILLIS / millis));
+        } else if (millis <= FAST_MILLIS && count >= hundredths / 100) {
             set(hundredths + 100);
         }
     }
