@@ -11,6 +11,7 @@ DECLARE
     this_version integer[] := string_to_array('0.8.0', '.');
     others       text;
     installed    text;
+    owner        regrole;
     search_path  text := current_setting('search_path');
     min_messages text := current_setting('client_min_messages');
     statement    text;
@@ -26,6 +27,11 @@ BEGIN
         FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(target);
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
+        ELSIF string_to_array(installed, '.')::integer[] < this_version THEN
+            RAISE duplicate_object USING
+                MESSAGE = format('the extension sequential_inbox has version %s, and only a superuser can upgrade it',
+                    installed),
+                HINT = 'Install version 0.8.0, and run ALTER EXTENSION sequential_inbox UPDATE.';
         END IF;
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
@@ -33,8 +39,10 @@ BEGIN
     ELSIF to_regnamespace(target) IS NULL THEN
         EXECUTE 'CREATE SCHEMA ' || target;
     ELSIF to_regprocedure(target || '.inbox_version()') IS NOT NULL THEN
-        EXECUTE format('SELECT %s.inbox_version()', target) INTO installed;
-        -- Installing the same version again would lock the tables, and could deadlock with running consumers.
+        -- Every role can read the catalog, but a consumer cannot call this function.
+        installed := substring(pg_get_function_sqlbody(to_regprocedure(target || '.inbox_version()')) FROM '[0-9.]+');
+        owner := (SELECT c.relowner FROM pg_class c WHERE c.oid = to_regclass(target || '.sequenced_message'));
+        -- Installing the same version again would hold up running consumers.
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
         ELSIF string_to_array(installed, '.')::integer[] > this_version THEN
@@ -42,6 +50,11 @@ BEGIN
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', target, installed),
                 DETAIL = 'This file has version 0.8.0.',
                 HINT = 'Run the file of that version.';
+        ELSIF NOT pg_has_role(owner, 'USAGE') THEN
+            RAISE insufficient_privilege USING
+                MESSAGE = format('the inbox in schema %s has version %s, and only the role %s can upgrade it',
+                    target, installed, owner),
+                HINT = 'Run the inbox.sql of version 0.8.0 as that role, before you update the services.';
         END IF;
     END IF;
 
@@ -743,7 +756,8 @@ $$;
 
 -- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
 -- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
--- rest.
+-- rest. A call that has waited for the upgrade goes on in its old body. If that would be wrong with the new version of
+-- an internal function, give it a new name, so that the call fails and is repeated.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -802,6 +816,54 @@ BEGIN
             DETAIL = obstacles,
             HINT = 'Rename them, or give the inbox a schema of its own.';
     END IF;
+END $$;
+-- Locks all tables and views before an upgrade changes any, or gives up. Consumers queue behind a lock that we wait
+-- for, so the wait must end, also if a dump or a handler does not.
+--
+-- An operator's query locks a public view first, and the consumers' calls begin with sequence_instance and
+-- sequence_type. With these in front, both wait for us without holding anything that we need. If a session does hold
+-- the next relation while it waits for us, we let go of all and begin with that one, instead of ending in a deadlock.
+DO $$
+DECLARE
+    own_timeout text := current_setting('lock_timeout');
+    deadline    timestamptz := clock_timestamp() + coalesce(nullif(own_timeout, '0'), '5s')::interval;
+    relations   regclass[] := ARRAY(
+        SELECT o.id FROM @extschema@._inbox_objects() o WHERE o.kind IN ('TABLE', 'VIEW')
+        ORDER BY (o.kind = 'VIEW' AND o.name ^@ 'inbox_') DESC,
+            array_position('{sequence_instance, sequence_type}', o.name), o.kind DESC, o.name);
+    wanted      regclass;
+BEGIN
+    LOOP
+        BEGIN
+            FOREACH wanted IN ARRAY relations LOOP
+                IF EXISTS (
+                    SELECT FROM pg_locks l
+                    WHERE l.relation = wanted AND l.granted AND pg_backend_pid() = ANY (pg_blocking_pids(l.pid)))
+                THEN
+                    RAISE deadlock_detected;
+                END IF;
+                PERFORM set_config('lock_timeout',
+                    greatest(ceil(1000 * extract(epoch FROM deadline - clock_timestamp())), 1)::text, true);
+                -- LOCK would also lock the catalogs that a view reads. Naming its owner locks only the view.
+                EXECUTE (
+                    SELECT CASE c.relkind
+                        WHEN 'v' THEN format('ALTER VIEW %s OWNER TO %s', wanted, c.relowner::regrole)
+                        ELSE format('LOCK TABLE ONLY %s', wanted)
+                    END
+                    FROM pg_class c WHERE c.oid = wanted);
+            END LOOP;
+            EXIT;
+        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+            IF clock_timestamp() >= deadline THEN
+                RAISE lock_not_available USING
+                    MESSAGE = format('the upgrade of the inbox could not lock %s', wanted),
+                    DETAIL = 'Another transaction uses it, such as a dump or a long handler. Nothing has changed.',
+                    HINT = 'Try again, or set a longer lock_timeout. Consumers wait for as long as the upgrade does.';
+            END IF;
+            relations := wanted || array_remove(relations, wanted);
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', own_timeout, true);
 END $$;
 -- The same version may run again while consumers work, so it only replaces its functions.
 DO $$
@@ -11566,26 +11628,6 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
--- Before 0.7.0, only its record said that a message was skipped. Housekeeping now deletes that record, so the claim
--- and the instance must say it.
-DO $$
-DECLARE
-    skipped record;
-BEGIN
-    FOR skipped IN
-        SELECT m.message_type AS type, m.idempotence_id AS key, i.id AS instance,
-            CASE WHEN m.position < i.next_position AND NOT m.rejected AND NOT i.skipped_positions @> m.position
-                THEN int8multirange(int8range(m.position, m.position + 1))
-            END AS unlisted
-        FROM @extschema@.sequenced_message m
-        LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
-        WHERE m.state = 'SKIPPED'
-    LOOP
-        PERFORM @extschema@._inbox_mark_skipped(skipped.type, skipped.key, skipped.instance IS NULL);
-        UPDATE @extschema@.sequence_instance i SET skipped_positions = i.skipped_positions + skipped.unlisted
-        WHERE i.id = skipped.instance AND skipped.unlisted IS NOT NULL;
-    END LOOP;
-END $$;
 -- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
 
 -- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script
@@ -11793,16 +11835,39 @@ BEGIN
     PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
 -- Converts the messages that versions before 0.7.0 have stored. 0.6.0 has changed their meaning without doing so.
+-- Every conversion of rows belongs here, behind the two guards.
 DO $$
 DECLARE
     stored record;
     line   bigint;
     rival  text;
 BEGIN
-    -- Once is enough, and inbox.sql may run at every start of a service. This function came with 0.7.0.
+    -- Once is enough, and consumers wait meanwhile. This function came with 0.7.0.
     IF current_setting('inbox_install.snapshot')::jsonb @> '[{"name": "_inbox_reject_waiting"}]' THEN
         RETURN;
     END IF;
+    -- A subscriber gets the converted rows from its publisher. With its own, the replication would stop at a conflict.
+    IF EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srrelid = '@extschema@.sequenced_message'::regclass) THEN
+        RAISE WARNING 'the stored messages of a subscriber are not converted' USING
+            HINT = 'Upgrade the publisher before you drop the subscription.';
+        RETURN;
+    END IF;
+
+    -- Only its record said that a message was skipped. Housekeeping now deletes that record, so the claim and the
+    -- instance must say it.
+    FOR stored IN
+        SELECT m.message_type AS type, m.idempotence_id AS key, i.id AS instance,
+            CASE WHEN m.position < i.next_position AND NOT m.rejected AND NOT i.skipped_positions @> m.position
+                THEN int8multirange(int8range(m.position, m.position + 1))
+            END AS unlisted
+        FROM @extschema@.sequenced_message m
+        LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        WHERE m.state = 'SKIPPED'
+    LOOP
+        PERFORM @extschema@._inbox_mark_skipped(stored.type, stored.key, stored.instance IS NULL);
+        UPDATE @extschema@.sequence_instance i SET skipped_positions = i.skipped_positions + stored.unlisted
+        WHERE i.id = stored.instance AND stored.unlisted IS NOT NULL;
+    END LOOP;
 
     -- A failed message that was resent with another context was ordered by created_at, the time of that move. Now
     -- arrival_id orders it. Where there is such a message, those of its type trade their arrivals to get the old order.
@@ -11852,10 +11917,6 @@ BEGIN
         PERFORM @extschema@._inbox_message_has_passed(line);
     END LOOP;
 
-    -- A subscriber gets the next claims from its publisher. With its own, the replication would stop at a conflict.
-    IF EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srrelid = '@extschema@.sequenced_message'::regclass) THEN
-        RETURN;
-    END IF;
     -- A message without a context was not bound to its type, so another type could take its id.
     FOR stored IN
         SELECT t.sequence_name AS sequence, m.label AS type, m.idempotence_id AS key

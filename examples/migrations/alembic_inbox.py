@@ -2,7 +2,7 @@
 
 from importlib.resources import files
 
-from alembic import op
+from alembic import context, op
 
 revision: str = "inbox"
 down_revision: str | None = None
@@ -10,8 +10,10 @@ down_revision: str | None = None
 
 def upgrade() -> None:
     script = files("sequential_inbox").joinpath("inbox.sql").read_text(encoding="utf-8")
-    # Without no_parameters, the driver would take each % for a parameter.
-    op.get_bind().exec_driver_sql(
-        "SET LOCAL inbox_install.schema = 'inbox';" + script,
-        execution_options={"no_parameters": True},
-    )
+    sql = "SET LOCAL inbox_install.schema = 'inbox'; SET LOCAL inbox_install.keep_newer = on;" + script
+    if context.is_offline_mode():
+        # op.execute() would rewrite colons and percent signs.
+        op.get_context().impl.static_output(sql)
+    else:
+        # Without no_parameters, the driver would take each % for a parameter.
+        op.get_bind().exec_driver_sql(sql, execution_options={"no_parameters": True})

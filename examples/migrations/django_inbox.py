@@ -5,7 +5,8 @@ from importlib.resources import files
 from django.db import migrations
 
 SCRIPT: str = files("sequential_inbox").joinpath("inbox.sql").read_text(encoding="utf-8")
+SETTINGS: str = "SET LOCAL inbox_install.schema = 'inbox'; SET LOCAL inbox_install.keep_newer = on;"
 
 
 class Migration(migrations.Migration):
-    operations = (migrations.RunSQL(["SET LOCAL inbox_install.schema = 'inbox';" + SCRIPT]),)
+    operations = (migrations.RunSQL([SETTINGS + SCRIPT]),)

@@ -4,7 +4,7 @@ const { readFileSync } = require("node:fs");
 /** @param {import("knex").Knex} knex */
 exports.up = async (knex) => {
   const script = readFileSync(`${__dirname}/inbox.sql`, "utf8");
-  await knex.raw(`SET LOCAL inbox_install.schema = 'inbox'; ${script}`);
+  await knex.raw(`SET LOCAL inbox_install.schema = 'inbox'; SET LOCAL inbox_install.keep_newer = on; ${script}`);
 };
 
 exports.down = async () => {

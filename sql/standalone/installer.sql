@@ -11,6 +11,7 @@ DECLARE
     this_version integer[] := string_to_array('@CARGO_VERSION@', '.');
     others       text;
     installed    text;
+    owner        regrole;
     search_path  text := current_setting('search_path');
     min_messages text := current_setting('client_min_messages');
     statement    text;
@@ -26,6 +27,11 @@ BEGIN
         FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = to_regnamespace(target);
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
+        ELSIF string_to_array(installed, '.')::integer[] < this_version THEN
+            RAISE duplicate_object USING
+                MESSAGE = format('the extension sequential_inbox has version %s, and only a superuser can upgrade it',
+                    installed),
+                HINT = 'Install version @CARGO_VERSION@, and run ALTER EXTENSION sequential_inbox UPDATE.';
         END IF;
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
@@ -33,8 +39,10 @@ BEGIN
     ELSIF to_regnamespace(target) IS NULL THEN
         EXECUTE 'CREATE SCHEMA ' || target;
     ELSIF to_regprocedure(target || '.inbox_version()') IS NOT NULL THEN
-        EXECUTE format('SELECT %s.inbox_version()', target) INTO installed;
-        -- Installing the same version again would lock the tables, and could deadlock with running consumers.
+        -- Every role can read the catalog, but a consumer cannot call this function.
+        installed := substring(pg_get_function_sqlbody(to_regprocedure(target || '.inbox_version()')) FROM '[0-9.]+');
+        owner := (SELECT c.relowner FROM pg_class c WHERE c.oid = to_regclass(target || '.sequenced_message'));
+        -- Installing the same version again would hold up running consumers.
         IF keeps_newer AND string_to_array(installed, '.')::integer[] >= this_version THEN
             RETURN;
         ELSIF string_to_array(installed, '.')::integer[] > this_version THEN
@@ -42,6 +50,11 @@ BEGIN
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', target, installed),
                 DETAIL = 'This file has version @CARGO_VERSION@.',
                 HINT = 'Run the file of that version.';
+        ELSIF NOT pg_has_role(owner, 'USAGE') THEN
+            RAISE insufficient_privilege USING
+                MESSAGE = format('the inbox in schema %s has version %s, and only the role %s can upgrade it',
+                    target, installed, owner),
+                HINT = 'Run the inbox.sql of version @CARGO_VERSION@ as that role, before you update the services.';
         END IF;
     END IF;
 
@@ -62,6 +75,7 @@ BEGIN
 @include sql/install/snapshot.sql
 @include sql/install/inventory.list
 @include sql/install/foreign.sql
+@include sql/upgrade/locks.sql
 @include sql/standalone.list
 @include sql/standalone/access.sql
 @include sql/upgrade/rows.sql

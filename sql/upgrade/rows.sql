@@ -1,14 +1,37 @@
 -- Converts the messages that versions before 0.7.0 have stored. 0.6.0 has changed their meaning without doing so.
+-- Every conversion of rows belongs here, behind the two guards.
 DO $$
 DECLARE
     stored record;
     line   bigint;
     rival  text;
 BEGIN
-    -- Once is enough, and inbox.sql may run at every start of a service. This function came with 0.7.0.
+    -- Once is enough, and consumers wait meanwhile. This function came with 0.7.0.
     IF current_setting('inbox_install.snapshot')::jsonb @> '[{"name": "_inbox_reject_waiting"}]' THEN
         RETURN;
     END IF;
+    -- A subscriber gets the converted rows from its publisher. With its own, the replication would stop at a conflict.
+    IF EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srrelid = '@extschema@.sequenced_message'::regclass) THEN
+        RAISE WARNING 'the stored messages of a subscriber are not converted' USING
+            HINT = 'Upgrade the publisher before you drop the subscription.';
+        RETURN;
+    END IF;
+
+    -- Only its record said that a message was skipped. Housekeeping now deletes that record, so the claim and the
+    -- instance must say it.
+    FOR stored IN
+        SELECT m.message_type AS type, m.idempotence_id AS key, i.id AS instance,
+            CASE WHEN m.position < i.next_position AND NOT m.rejected AND NOT i.skipped_positions @> m.position
+                THEN int8multirange(int8range(m.position, m.position + 1))
+            END AS unlisted
+        FROM @extschema@.sequenced_message m
+        LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        WHERE m.state = 'SKIPPED'
+    LOOP
+        PERFORM @extschema@._inbox_mark_skipped(stored.type, stored.key, stored.instance IS NULL);
+        UPDATE @extschema@.sequence_instance i SET skipped_positions = i.skipped_positions + stored.unlisted
+        WHERE i.id = stored.instance AND stored.unlisted IS NOT NULL;
+    END LOOP;
 
     -- A failed message that was resent with another context was ordered by created_at, the time of that move. Now
     -- arrival_id orders it. Where there is such a message, those of its type trade their arrivals to get the old order.
@@ -58,10 +81,6 @@ BEGIN
         PERFORM @extschema@._inbox_message_has_passed(line);
     END LOOP;
 
-    -- A subscriber gets the next claims from its publisher. With its own, the replication would stop at a conflict.
-    IF EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srrelid = '@extschema@.sequenced_message'::regclass) THEN
-        RETURN;
-    END IF;
     -- A message without a context was not bound to its type, so another type could take its id.
     FOR stored IN
         SELECT t.sequence_name AS sequence, m.label AS type, m.idempotence_id AS key

@@ -2,8 +2,10 @@
 
 mod foreign;
 mod lists;
+mod replicated;
 mod reset;
 mod rights;
+mod running;
 mod schemas;
 mod settings;
 mod stored;

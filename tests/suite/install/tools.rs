@@ -75,6 +75,10 @@ fn alembic_installs_the_inbox_and_does_not_want_to_drop_it() {
     );
     project.run("python/bin/alembic upgrade head; python/bin/alembic check");
     assert_migrated(&database);
+
+    database.execute("DROP SCHEMA inbox CASCADE; DROP TABLE later, alembic_version");
+    project.run("python/bin/alembic upgrade head --sql >shop.sql; psql -U app -v ON_ERROR_STOP=1 -f shop.sql");
+    assert_migrated(&database);
 }
 
 #[test]
@@ -96,6 +100,13 @@ fn knex_installs_the_inbox() {
     project.run("node_modules/.bin/tsc --strict --checkJs --noEmit --skipLibCheck --module nodenext --types node migrations/1_inbox.cjs");
     project.run("node_modules/.bin/knex --knexfile knexfile.cjs migrate:latest");
     assert_migrated(&database);
+
+    // Resetting a tool, as with Flyway's `clean`, leaves the inbox in its schema. The first migration then meets a newer one.
+    let newer = INBOX_SQL.replace(env!("CARGO_PKG_VERSION"), "99.0.0");
+    database.execute(&format!(
+        "SET inbox_install.schema = 'inbox'; {newer}; DROP TABLE later, knex_migrations, knex_migrations_lock"
+    ));
+    project.run("node_modules/.bin/knex --knexfile knexfile.cjs migrate:latest");
 }
 
 /// knex would replace one silently, even inside a string.

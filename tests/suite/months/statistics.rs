@@ -53,8 +53,7 @@ fn an_upgrade_removes_content_from_the_statistics() {
     let files = &RELEASED_INBOX_SQL[..RELEASED_INBOX_SQL.len() - since];
     // A managed server has no superuser.
     let owner = "SET ROLE pg_database_owner";
-    for (edition, install) in extensions.chain(files.iter().map(|&it| (Edition::InboxSql, it)))
-    {
+    for (edition, install) in extensions.chain(files.iter().map(|&it| (Edition::InboxSql, it))) {
         let session = &mut Session::new(&Database::bare_on(server()));
         if matches!(edition, Edition::InboxSql) {
             session.run(owner);

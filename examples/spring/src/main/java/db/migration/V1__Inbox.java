@@ -11,7 +11,7 @@ public class V1__Inbox extends BaseJavaMigration {
     @Override
     public void migrate(Context context) throws Exception {
         try (var statement = context.getConnection().createStatement()) {
-            statement.execute("SET LOCAL inbox_install.schema = 'inbox'");
+            statement.execute("SET LOCAL inbox_install.schema = 'inbox'; SET LOCAL inbox_install.keep_newer = on");
             statement.execute(new ClassPathResource("sequentialinbox/inbox.sql").getContentAsString(UTF_8));
         }
     }
