@@ -57,11 +57,13 @@ test_manual() (
     run_page_program docs/node.md node worker.mjs
 )
 
-# The URL takes the server from the PG* variables. The second run needs no new build.
+# The URL takes the server from the PG* variables. The second run needs no new build, and leaves out test/libraries.
 test_package() {
+    local files=(sdk/node/test/*.test.ts)
+    files=("${files[@]##*/}")
     export DATABASE_URL=postgres:///postgres
     EDITION=inbox.sql timeout 900 npm test --prefix sdk/node -- --test-reporter=spec
-    EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec
+    EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec "${files[@]/%.ts/.js}"
 }
 
 need_npm

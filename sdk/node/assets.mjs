@@ -1,6 +1,6 @@
 // Copies the files that the package shares with the rest of the repository.
 
-import { copyFileSync } from "node:fs";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 
-copyFileSync("../../client/inbox.sql", "dist/inbox.sql");
+writeFileSync("dist/inbox.sql.json", JSON.stringify(readFileSync("../../client/inbox.sql", "utf8")));
 for (const licence of ["LICENSE-APACHE", "LICENSE-MIT"]) copyFileSync(`../../${licence}`, licence);

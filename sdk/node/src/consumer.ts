@@ -4,11 +4,16 @@ import { BatchSize, MIN_BATCH } from "./batch-size.js";
 import { sqlstateOf, wrongType } from "./errors.js";
 import { Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
+import { logLostConnections } from "./log.js";
 import { jobOf, type Delivery, type Message } from "./message.js";
-import { checkCount, checkedSettings, MAX_MESSAGES, type Policy, type Settings } from "./policy.js";
+import { reserveName } from "./names.js";
+import { originalOf } from "./orms.js";
+import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./policy.js";
 import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
+import { outsideOfTraces } from "./telemetry.js";
 import { DEADLINE_MS } from "./transaction.js";
+import type { Within } from "./within.js";
 import { Workers } from "./workers.js";
 
 /** The workers see ten fast handlers before their first batch, so that slow ones are spread over all of them (W37). */
@@ -17,20 +22,21 @@ const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 export class Consumer {
   readonly #pool: Pool;
   readonly #settings: Settings;
+  readonly #handle: HandlerWithSignal;
   readonly #runner: Runner;
   readonly #processor: Processor;
   readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
   readonly #workers = new Set<Workers>();
 
-  /** `options.schema` is the inbox's schema, by default `inbox`. */
-  constructor(pool: Pool, name: string, handle: HandlerWithSignal, options: Partial<Policy> & { schema?: string } = {}) {
+  constructor(pool: Pool, name: string, handle: HandlerWithSignal, options: Options = {}) {
     this.#pool = pool;
     this.#settings = checkedSettings(name, options);
+    this.#handle = handle;
     this.#runner = new Runner(handle, this.#settings);
     this.#processor = this.#newProcessor(Infinity, MIN_BATCH);
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings.batchSize);
-    if (!pool.listeners("error").includes(logLostConnection)) pool.on("error", logLostConnection);
+    logLostConnections(pool, this.#settings.logger);
   }
 
   /** Acknowledge the message if this resolves. If it rejects, repeat it before the next message. */
@@ -56,15 +62,19 @@ export class Consumer {
     return outcomes;
   }
 
-  /** Stores the message for work(), without waiting for a handler. Acknowledge it as after process(). */
-  async put(delivery: Delivery): Promise<void> {
+  /**
+   * Stores the message for work(), without waiting for a handler. Acknowledge it as after process().
+   * With `within`, it is stored if that transaction commits, and an invalid message is an error instead of a dead letter.
+   */
+  async put(delivery: Delivery, { within }: { within?: Within | undefined } = {}): Promise<void> {
     const job = jobOf(delivery, false);
     try {
-      await this.#processor.inbox.put(job.args);
+      const { inbox } = this.#processor;
+      await (within === undefined ? inbox.put(job.args) : inbox.putWithin(within, job.args));
       for (const workers of this.#workers) workers.wake();
     } catch (error) {
       const isInvalid = /^(22...|42704)$/.test(sqlstateOf(error) ?? ""); // no redelivery can fix it
-      if (!isInvalid) throw error;
+      if (!isInvalid || within !== undefined) throw error;
       await this.#processor.fail(job, error);
     }
   }
@@ -79,12 +89,12 @@ export class Consumer {
   /**
    * Processes stored messages until `stop` is aborted, by default at SIGTERM or Ctrl-C. Running handlers then finish.
    * The pool needs a connection for each of the `concurrency` handlers, beside those of process() and put().
-   * It survives an outage, but rejects if the inbox is not installed.
+   * It survives an outage, but rejects if the inbox is not installed, or if another handler works under this name.
    */
   async work(concurrency = 4, stop?: AbortSignal): Promise<void> {
     checkCount("the concurrency", concurrency, MAX_MESSAGES);
     if (stop === undefined) {
-      const signals = listenForSignals();
+      const signals = listenForSignals(this.#settings.logger);
       return this.#work(concurrency, signals.stop).finally(signals.unlisten);
     }
     return this.#work(concurrency, stop);
@@ -99,10 +109,14 @@ export class Consumer {
   }
 
   async #work(concurrency: number, stop: AbortSignal): Promise<void> {
+    const releaseName = reserveName({ pool: this.#pool, settings: this.#settings, handle: originalOf(this.#handle), stop });
     const processor = this.#newProcessor(this.#settings.leaseMs + DEADLINE_MS, FIRST_SIZE_OF_WORK);
     const workers = new Workers(processor, this.#settings, concurrency, stop, (it) => this.#backpressure.report(it));
     this.#workers.add(workers);
-    await workers.run().finally(() => this.#workers.delete(workers));
+    await outsideOfTraces(() => workers.run()).finally(() => {
+      this.#workers.delete(workers);
+      releaseName();
+    });
   }
 
   #newProcessor(patienceMs: number, firstSize: number): Processor {
@@ -116,9 +130,4 @@ export class Consumer {
     for (const workers of this.#workers) workers.wakeFromLongWait();
     await this.#backpressure.yield(outcomes.filter((it) => it === "not_taken").length);
   }
-}
-
-/** Without a listener, a lost idle connection ends the process. */
-function logLostConnection(error: Error): void {
-  console.warn(`sequential-inbox: lost a connection: ${error}`);
 }

@@ -33,7 +33,7 @@ export function decisionOf(error: unknown): Permanent | Postpone | undefined {
 /** Returns the outermost SQLSTATE, but 25P02 only if the error that aborted the transaction is missing. */
 export function sqlstateOf(error: unknown): string | undefined {
   const codes = chainOf(error).flatMap((it) => {
-    const code = property(it, "code");
+    const code = property(it, "originalCode") ?? property(it, "code"); // the first is Prisma's
     if (typeof code !== "string") return [];
     // Other errors have codes of five characters too, such as EPIPE. Only those from the server have a severity.
     const isSqlstate = /^\d[0-9A-Z]{4}$/.test(code) || (/^[0-9A-Z]{5}$/.test(code) && property(it, "severity"));
@@ -46,6 +46,12 @@ export function sqlstateOf(error: unknown): string | undefined {
 export function kindOf(error: unknown): string {
   const name = isError(error) ? property(error, "name") : undefined;
   return sqlstateOf(error) ?? (typeof name === "string" ? name : typeof error);
+}
+
+/** Names an error for telemetry. A subclass need not set its name, and that of pg's DatabaseError is "error". */
+export function classOf(error: unknown): string {
+  if (!isError(error)) return "_OTHER";
+  return /^error$/i.test(error.name) ? error.constructor.name : error.name;
 }
 
 /** Returns the text and the stack trace of an error and its causes. Their other properties can hold credentials. */
@@ -70,7 +76,8 @@ function chainOf(error: unknown): unknown[] {
   const chain = new Set([error]);
   for (const link of chain) {
     const members = property(link, "errors");
-    for (const next of [property(link, "cause"), ...(Array.isArray(members) ? members : [])]) {
+    const prismaCause = property(property(link, "meta"), "driverAdapterError");
+    for (const next of [property(link, "cause"), prismaCause, ...(Array.isArray(members) ? members : [])]) {
       if (next !== undefined && next !== null && chain.size < MAX_CHAIN) chain.add(next);
     }
   }

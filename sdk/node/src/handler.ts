@@ -13,23 +13,26 @@ export type Handler = (db: PoolClient, message: Message, signal?: AbortSignal) =
 
 export type HandlerWithSignal = (db: PoolClient, message: Message, signal: AbortSignal) => Promise<unknown>;
 
+export function checkHandler(handle: unknown): void {
+  if (typeof handle !== "function" || types.isGeneratorFunction(handle)) throw wrongType("the handler", "an async function", handle);
+}
+
 /** Runs the handler of one consumer, and knows for which messages it is still running. */
 export class Runner {
   readonly #handle: HandlerWithSignal;
   readonly #settings: Settings;
   readonly #running = new Set<string>();
+  readonly #warnings = new Set<string>();
 
   constructor(handle: HandlerWithSignal, settings: Settings) {
-    if (typeof handle !== "function" || types.isGeneratorFunction(handle)) {
-      throw wrongType("the handler", "an async function", handle);
-    }
+    checkHandler(handle);
     this.#handle = handle;
     this.#settings = settings;
   }
 
   /** Runs the handler of a taken message, and then `finish`, both within the timeout. Returns the revoked loan. */
   async run(transaction: Transaction, message: Message, finish: () => Promise<void>): Promise<Loan> {
-    const loan = new Loan(transaction.client);
+    const loan = new Loan(transaction, (text) => this.#warnOnce(text));
     const controller = new AbortController();
     const { timeoutMs } = this.#settings;
     const timer = timeoutMs === undefined ? undefined : after(timeoutMs, () => transaction.abort(timeoutError(timeoutMs)));
@@ -40,7 +43,7 @@ export class Runner {
     };
     try {
       await this.#call(loan, message, controller.signal);
-      loan.checkCursors();
+      loan.checkClosed();
       await finish();
       loan.checkComplete();
       return loan;
@@ -70,6 +73,11 @@ export class Runner {
       clearTimeout(lease);
       this.#running.delete(key);
     }
+  }
+
+  #warnOnce(text: string): void {
+    if (!this.#warnings.has(text)) warn(this.#settings, text);
+    this.#warnings.add(text);
   }
 }
 

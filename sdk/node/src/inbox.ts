@@ -7,6 +7,7 @@ import type { Settings } from "./policy.js";
 import { escapeNonAscii, replaceInvalid, storedKey } from "./text.js";
 import { interval } from "./time.js";
 import { DEADLINE_MS, isOutage, Transaction } from "./transaction.js";
+import { runWithin, type Within } from "./within.js";
 
 type Recorded = "retry" | "dead_letter" | "ignored";
 
@@ -37,7 +38,7 @@ export class Inbox {
   }
 
   connect(): Promise<Transaction> {
-    return Transaction.connect(this.#pool);
+    return Transaction.connect(this.#pool, this.#settings.logger);
   }
 
   take(transaction: Transaction, message: Arguments): Promise<boolean> {
@@ -69,15 +70,22 @@ export class Inbox {
     }
   }
 
+  async putWithin(within: Within, message: Arguments): Promise<void> {
+    await runWithin(within, ...this.#statement("inbox_put", message));
+  }
+
+  /** A payload that is text crosses the network only as text. Its bytes, in hexadecimal, would be twice as much again. */
   async poll(maxMessages: number, maxPerContext: number): Promise<Message[]> {
     const { name, leaseMs, maxAttempts, backoffMs } = this.#settings;
     const sql = `
-      SELECT id, context, payload, payload_text AS "payloadText", type, "position", message_key AS "messageKey",
-        headers, attempts, alone, message_id AS "messageId"
+      SELECT id, context, nullif(payload, convert_to(payload_text, 'UTF8')) AS payload, payload_text AS "payloadText",
+        type, "position", message_key AS "messageKey", headers, attempts, alone, message_id AS "messageId"
       FROM ${this.#qualified("inbox_poll")}($1, $2, lease => $3, max_attempts => $4, backoff => $5, max_per_context => $6)`;
     const values = [storedKey(name), maxMessages, interval(leaseMs), maxAttempts, interval(backoffMs), maxPerContext];
     const transaction = await this.connect();
-    return transaction.run(() => transaction.query<Message>(sql, values));
+    const messages = await transaction.run(() => transaction.query<Message>(sql, values));
+    for (const it of messages) if (typeof it.payloadText === "string") it.payload ??= Buffer.from(it.payloadText);
+    return messages;
   }
 
   postpone(message: Arguments, delayMs: number): Promise<Recorded> {
@@ -88,7 +96,7 @@ export class Inbox {
   async giveBack(message: Arguments, lockTimeoutMs?: number): Promise<void> {
     const transaction = await this.connect();
     const args = { ...message, delay: interval(0) };
-    await transaction.run(() => this.#call(transaction, "inbox_postpone", args, DEADLINE_MS), lockTimeoutMs);
+    await transaction.run(() => this.#call(transaction, "inbox_postpone", args, DEADLINE_MS), { lockTimeoutMs });
   }
 
   async recordFailure(message: Arguments, error: unknown): Promise<Recorded> {
@@ -116,11 +124,15 @@ export class Inbox {
   }
 
   async #call<T>(transaction: Transaction, name: string, args: Arguments, deadlineMs = this.#patienceMs): Promise<T> {
+    const [row] = await transaction.query(...this.#statement(name, args), deadlineMs);
+    return row?.result;
+  }
+
+  #statement(name: string, args: Arguments): [sql: string, values: unknown[]] {
     const all = { consumer: storedKey(this.#settings.name), ...args };
     const placeholders = Object.keys(all).map((key, index) => `"${key}" => $${index + 1}`);
     const sql = `SELECT ${this.#qualified(name)}(${placeholders.join(", ")}) AS result`;
-    const [row] = await transaction.query(sql, Object.values(all), deadlineMs);
-    return row?.result;
+    return [sql, Object.values(all).map((it) => it ?? null)]; // Knex refuses undefined
   }
 
   #qualified(name: string): string {

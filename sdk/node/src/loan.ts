@@ -1,6 +1,9 @@
-import type { PoolClient } from "pg";
+import type { PoolClient, QueryResult } from "pg";
+import { controlOf } from "./control.js";
+import { Nesting } from "./nesting.js";
+import type { Transaction } from "./transaction.js";
 
-type Callback = (error: Error) => void;
+type Callback = (error: Error | null, result?: QueryResult) => void;
 
 /** A query object that talks to the server itself, such as those of pg-cursor and pg-copy-streams. */
 interface Submittable {
@@ -14,22 +17,33 @@ interface Submittable {
   cursor?: Submittable;
 }
 
-/** Lends a connection to one handler. A branch that outlives the handler would write outside its transaction. */
+const ENDED = "the handler has ended, so its connection cannot be used: await all of its queries";
+
+const nestings = new WeakMap<PoolClient, Nesting>();
+
+/** Returns nothing for a connection that is no loan, as when a test calls its handler directly. */
+export const nestingOf = (db: PoolClient): Nesting | undefined => nestings.get(db);
+
+/** Lends a connection to one handler, and keeps all its statements within our transaction. */
 export class Loan {
   /** Inherits from the real client, so that ORMs recognize it. */
   readonly db: PoolClient;
-  readonly #client: PoolClient;
+  readonly #transaction: Transaction;
+  readonly #nesting: Nesting;
   readonly #submitted: Submittable[] = [];
   #isRevoked = false;
   #refusal: Error | undefined;
 
-  constructor(client: PoolClient) {
-    this.#client = client;
+  constructor(transaction: Transaction, warn: (text: string) => void) {
+    const { client } = transaction;
+    this.#transaction = transaction;
+    this.#nesting = new Nesting(client, warn);
     this.db = Object.assign(Object.create(client), {
       query: (...args: unknown[]) => this.#query(args),
-      end: (...args: unknown[]) => (this.#isRevoked ? this.#refuse(args) : Reflect.apply(client.end, client, args)),
+      end: (...args: unknown[]) => (this.#isRevoked ? this.#refuse(args, ENDED) : Reflect.apply(client.end, client, args)),
       release: () => {}, // Kysely calls it after each query, but the transaction goes on
     });
+    nestings.set(this.db, this.#nesting);
   }
 
   /** Queries that pg has already queued still run, before the transaction's next statement. */
@@ -44,7 +58,10 @@ export class Loan {
     return this.#submitted.length > 0;
   }
 
-  checkCursors(): void {
+  /** Throws if the handler has not finished what it began. */
+  checkClosed(): void {
+    if (this.#nesting.failure) throw this.#nesting.failure;
+    if (this.#nesting.isOpen) throw new Error("the handler has left a nested transaction open");
     const states = this.#submitted.map((it) => (it.cursor ?? it).state);
     if (states.some((it) => it === "initialized" || it === "submitted" || it === "idle" || it === "busy")) {
       throw new Error("the handler has left a cursor open");
@@ -57,25 +74,46 @@ export class Loan {
   }
 
   #query(args: unknown[]): unknown {
-    if (this.#isRevoked) return this.#refuse(args);
-    if (isSubmittable(args[0])) this.#submitted.push(args[0]);
-    return Reflect.apply(this.#client.query, this.#client, args);
+    if (this.#isRevoked) return this.#refuse(args, ENDED);
+    if (this.#nesting.failure) return this.#refuse(args, this.#nesting.failure.message);
+    // The text does not always show a ROLLBACK: a prepared statement needs only its name.
+    if (this.#transaction.hasEnded) return this.#refuse(args, "the handler has ended the inbox's transaction");
+    const [query] = args;
+    const control = controlOf(textOf(query));
+    if (control && (control.command !== "SET" || this.#nesting.isOpen)) {
+      if (isSubmittable(query)) return this.#refuse(args, "a query object cannot begin or end a transaction");
+      return answer(args, this.#nesting.run(control));
+    }
+    if (isSubmittable(query)) this.#submitted.push(query);
+    const { client } = this.#transaction;
+    return Reflect.apply(client.query, client, args);
   }
 
   /** Reports the error where pg would: to the query object, to the callback, or in a promise. */
-  #refuse(args: unknown[]): unknown {
-    const error = new Error("the handler has ended, so its connection cannot be used: await all of its queries");
+  #refuse(args: unknown[], reason: string): unknown {
+    const error = new Error(reason);
     this.#refusal ??= error;
     const [query] = args;
-    const candidates = [...args, (query as { callback?: unknown } | undefined)?.callback];
-    const callback = candidates.find((it): it is Callback => typeof it === "function");
-    if (isSubmittable(query)) {
-      query.callback ??= callback;
-      process.nextTick(() => query.handleError(error, undefined));
-      return query;
-    }
-    return callback ? process.nextTick(callback, error) : Promise.reject(error);
+    if (!isSubmittable(query)) return answer(args, Promise.reject(error));
+    query.callback ??= callbackOf(args);
+    process.nextTick(() => query.handleError(error, undefined));
+    return query;
   }
+}
+
+function answer(args: unknown[], result: Promise<QueryResult>): Promise<QueryResult> | undefined {
+  const callback = callbackOf(args);
+  return callback ? void result.then((it) => callback(null, it), callback) : result;
+}
+
+function callbackOf(args: unknown[]): Callback | undefined {
+  const candidates = [...args, (args[0] as { callback?: unknown } | undefined)?.callback];
+  return candidates.find((it): it is Callback => typeof it === "function");
+}
+
+function textOf(query: unknown): string {
+  const text = typeof query === "string" ? query : (query as { text?: unknown } | undefined)?.text;
+  return typeof text === "string" ? text : "";
 }
 
 function isSubmittable(query: unknown): query is Submittable {

@@ -1,12 +1,34 @@
+import type { Pool } from "pg";
 import { kindOf } from "./errors.js";
 import type { Message } from "./message.js";
 import type { Settings } from "./policy.js";
 
-export function warn({ name }: Settings, text: string): void {
-  console.warn(`${name}: ${text}`);
+/** `console`, pino, winston and NestJS's Logger all fit. */
+export interface Logger {
+  warn(message: string): unknown;
+}
+
+export function log(logger: Logger, text: string): void {
+  try {
+    logger.warn(text);
+  } catch {
+    // A message must not fail, and a worker must not end, because of its log.
+  }
+}
+
+export function warn({ name, logger }: Settings, text: string): void {
+  log(logger, `${name}: ${text}`);
 }
 
 /** Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it. */
 export function logFailure(settings: Settings, { id }: Message, error: unknown, result: string): void {
   warn(settings, `message ${JSON.stringify(id)} failed with ${kindOf(error)}: ${result}`);
+}
+
+const listeningPools = new WeakSet<Pool>();
+
+/** Without a listener, a lost idle connection ends the process. A pool gets only one, with its first consumer's logger. */
+export function logLostConnections(pool: Pool, logger: Logger): void {
+  if (!listeningPools.has(pool)) pool.on("error", (error) => log(logger, `sequential-inbox: lost a connection: ${error}`));
+  listeningPools.add(pool);
 }

@@ -2,7 +2,11 @@
 
 import { types } from "node:util";
 import { wrongType } from "./errors.js";
-import { bytesOf, replaceInvalid, storedKey } from "./text.js";
+import { traceHeaders } from "./telemetry.js";
+import { bytesOf, replaceInvalid, storedKey, textOf } from "./text.js";
+
+/** Headers of this length stay below the inbox's limit of 1 MiB, however jsonb prints them. */
+const MAX_TRACED_HEADERS = 16_384;
 
 /** Pass bytes as `payload` or a string as `payloadText`, and read the same one in the handler. */
 export interface Message {
@@ -24,14 +28,19 @@ export interface Message {
   messageId?: string;
 }
 
-/** A message as process() and put() accept it. Integers become their decimal text. */
-export interface Delivery extends Omit<Message, "id" | "context" | "position" | "payload" | "messageKey"> {
-  id: string | number | bigint | null;
-  context?: string | number | bigint | null;
-  position?: string | number | bigint | null;
+/** A message as process() and put() accept it. Integers become their decimal text, and bytes are read as UTF-8. */
+export interface Delivery extends Omit<Message, "id" | "context" | "type" | "position" | "payload" | "messageKey" | "headers"> {
+  id: Text | number | bigint | null;
+  context?: Text | number | bigint | null;
+  type?: Text | null;
+  position?: Text | number | bigint | null;
   payload?: Uint8Array | null;
   messageKey?: Uint8Array | null;
+  headers?: Record<string, Header> | ReadonlyMap<Text, Header> | null;
 }
+
+type Text = string | Uint8Array;
+type Header = Text | Text[] | null | undefined;
 
 /** The arguments of a function of the inbox, by name. */
 export type Arguments = Record<string, unknown>;
@@ -47,7 +56,7 @@ export interface Job {
 }
 
 export function jobOf(delivery: Delivery, isPolled: boolean): Job {
-  const message = checkedMessage(delivery);
+  const message = checkedMessage(delivery, isPolled);
   const { id, context, type, position, alone } = message;
   const args = { id, context, type, position, ...(isPolled ? {} : contentOf(message)) };
   return { message, args, isPolled, runsAlone: isPolled && alone ? "suspect" : undefined };
@@ -59,29 +68,34 @@ export function keyOf({ type, id }: Message): string {
 }
 
 /** Throws for a wrong type, which pg would convert to some text. */
-function checkedMessage(delivery: Delivery): Message {
+function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
   return {
     ...delivery,
     id: optional(delivery.id, (it) => key("id", it)) ?? null,
     context: optional(delivery.context, (it) => key("context", it)),
-    type: optional(delivery.type, (it) => storedKey(text("type", it))),
+    type: optional(delivery.type, (it) => storedKey(text("type", decoded(it)))),
     position: optional(delivery.position, position),
     payload: optional(delivery.payload, (it) => bytes("payload", it)),
     payloadText: optional(delivery.payloadText, (it) => text("payloadText", it)),
     messageKey: optional(delivery.messageKey, (it) => bytes("messageKey", it)),
-    headers: delivery.headers,
+    headers: (isPolled ? delivery.headers : optional(delivery.headers, (it) => jsonObject(it, String))) as Message["headers"],
     attempts: delivery.attempts ?? 0,
   };
 }
 
 /** A string is sent as its bytes. The inbox stores the same, and the database's encoding cannot refuse them. */
-function contentOf({ payload, payloadText, messageKey, headers }: Message): Arguments {
-  return {
-    payload: optional(payloadText, bytesOf) ?? payload,
-    message_key: messageKey,
-    headers: optional(headers, (it) => JSON.stringify(jsonObject(it))),
-  };
+function contentOf(message: Message): Arguments {
+  const { payload, payloadText, messageKey } = message;
+  return { payload: optional(payloadText, bytesOf) ?? payload, message_key: messageKey, headers: storedHeaders(message) };
+}
+
+/** Adds the trace context, but not to a message without an id: the inbox recognizes that by its content and headers. */
+function storedHeaders({ id, headers }: Message): string | null | undefined {
+  const encode = (all: object): string => JSON.stringify(jsonObject(all, replaceInvalid));
+  const given = optional(headers, encode);
+  const added = id && (given?.length ?? 0) <= MAX_TRACED_HEADERS ? traceHeaders(headers ?? {}) : {};
+  return Object.keys(added).length > 0 ? encode({ ...headers, ...added }) : given;
 }
 
 function optional<From, To>(value: From | null | undefined, convert: (value: From) => To): To | null | undefined {
@@ -91,15 +105,23 @@ function optional<From, To>(value: From | null | undefined, convert: (value: Fro
 
 /** A number beyond 2^53 has already been rounded, perhaps to the id of another message. */
 function key(name: string, value: unknown): string {
-  if (typeof value === "string") return storedKey(value);
+  if (typeof value === "string" || types.isUint8Array(value)) return storedKey(text(name, decoded(value)));
   if (typeof value === "bigint" || Number.isSafeInteger(value)) return String(value);
-  throw wrongType(name, "a string, a safe integer or a bigint", value);
+  throw wrongType(name, "a string, bytes, a safe integer or a bigint", value);
 }
 
-function position(value: unknown): string {
-  const digits = key("position", value);
-  if (/^\s*[+-]?\d+\s*$/.test(digits) && BigInt.asIntN(64, BigInt(digits)) === BigInt(digits)) return digits;
-  throw new RangeError("position must be an integer of 64 bits");
+/**
+ * What is no integer of 64 bits counts as missing, so the inbox dead-letters the message if it needs a position. An error
+ * would come again with each redelivery, and block the partition.
+ */
+function position(value: unknown): string | null {
+  const digits = typeof value === "bigint" || Number.isSafeInteger(value) ? String(value) : decoded(value);
+  if (typeof digits !== "string" || !/^[ \t-\r]*[+-]?\d+[ \t-\r]*$/.test(digits)) return null;
+  return BigInt.asIntN(64, BigInt(digits)) === BigInt(digits) ? digits : null;
+}
+
+function decoded(value: unknown): unknown {
+  return types.isUint8Array(value) ? textOf(Buffer.from(value)) : value;
 }
 
 function text(name: string, value: unknown): string {
@@ -112,14 +134,18 @@ function bytes(name: string, value: unknown): Buffer {
   return Buffer.isBuffer(value) ? value : Buffer.from(value.buffer, value.byteOffset, value.byteLength);
 }
 
-function jsonObject(value: unknown): object {
-  if (Object.prototype.toString.call(value) !== "[object Object]") throw wrongType("headers", "plain JSON", value);
-  return Object.fromEntries(Object.entries(value as object).map(([name, it]) => [replaceInvalid(name), json(it)]));
+/** Returns a copy in which bytes are text, and each text has passed through `convert`. */
+function jsonObject(value: unknown, convert: (text: string) => string): object {
+  const isPlain = Object.prototype.toString.call(value) === "[object Object]";
+  if (!isPlain && !types.isMap(value)) throw wrongType("headers", "plain JSON or a Map, with strings or bytes", value);
+  const entries = types.isMap(value) ? [...value] : Object.entries(value as object);
+  return Object.fromEntries(entries.map(([name, it]) => [json(name, convert), json(it, convert)]));
 }
 
-/** Other clients can store any JSON as a header, and a handler can pass it on. A Buffer would not come back as one. */
-function json(value: unknown): unknown {
-  if (typeof value === "string") return replaceInvalid(value);
+/** Other clients can store any JSON as a header, and a handler can pass it on. */
+function json(given: unknown, convert: (text: string) => string): unknown {
+  const value = decoded(given);
+  if (typeof value === "string") return convert(value);
   if (value === undefined || value === null || typeof value === "boolean" || Number.isFinite(value)) return value;
-  return Array.isArray(value) ? value.map(json) : jsonObject(value);
+  return Array.isArray(value) ? value.map((it) => json(it, convert)) : jsonObject(value, convert);
 }

@@ -1,5 +1,8 @@
 import { wrongType } from "./errors.js";
+import type { Logger } from "./log.js";
 import { MAX_INTERVAL_MS, MAX_TIMER_MS } from "./time.js";
+
+const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
 
 export interface Policy {
   /** A message is dead-lettered after this many failures. The default is 10. */
@@ -16,11 +19,21 @@ export interface Policy {
   pollIntervalMs?: number | undefined;
   /** This long after the stop, work() cancels its handlers and gives their messages back. The default is no limit. */
   shutdownTimeoutMs?: number | undefined;
+  /** The level of the transactions in which handlers run. The default is that of the connection. */
+  isolation?: (typeof ISOLATION_LEVELS)[number] | undefined;
+}
+
+export interface Options extends Partial<Policy> {
+  /** The inbox's schema. The default is `inbox`. */
+  schema?: string | undefined;
+  /** Gets the warnings. The default is `console`. */
+  logger?: Logger | undefined;
 }
 
 export interface Settings extends Policy {
   name: string;
   schema: string;
+  logger: Logger;
   batchSize: number;
   pollIntervalMs: number;
 }
@@ -29,9 +42,9 @@ export interface Settings extends Policy {
 export const MAX_MESSAGES = 10_000;
 
 /** Adds the defaults. A wrong value is refused now, because the inbox would refuse it only at the first failure. */
-export function checkedSettings(name: string, given: Partial<Policy> & { schema?: string }): Settings {
+export function checkedSettings(name: string, given: Options): Settings {
   const { schema = "inbox", maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
-  const { batchSize = 1, pollIntervalMs = 1000, shutdownTimeoutMs } = given;
+  const { batchSize = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console } = given;
   checkName("the consumer's name", name);
   checkName("schema", schema);
   checkCount("maxAttempts", maxAttempts, 2 ** 31 - 1);
@@ -41,7 +54,11 @@ export function checkedSettings(name: string, given: Partial<Policy> & { schema?
   checkCount("batchSize", batchSize, MAX_MESSAGES);
   checkRange("pollIntervalMs", pollIntervalMs, 1, MAX_TIMER_MS);
   if (shutdownTimeoutMs !== undefined) checkRange("shutdownTimeoutMs", shutdownTimeoutMs, 0, MAX_TIMER_MS);
-  return { name, schema, maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, pollIntervalMs, shutdownTimeoutMs };
+  if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation)) {
+    throw new RangeError(`isolation must be one of "${ISOLATION_LEVELS.join('", "')}"`);
+  }
+  if (typeof logger?.warn !== "function") throw wrongType("logger", "an object with a method warn", logger);
+  return { name, schema, logger, maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, pollIntervalMs, shutdownTimeoutMs, isolation };
 }
 
 export function checkCount(name: string, value: number, max: number): void {

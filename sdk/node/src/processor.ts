@@ -8,6 +8,7 @@ import type { Loan } from "./loan.js";
 import { logFailure } from "./log.js";
 import type { Job } from "./message.js";
 import type { Settings } from "./policy.js";
+import { Attempt } from "./telemetry.js";
 import type { Transaction } from "./transaction.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
@@ -52,21 +53,15 @@ export class Processor {
   }
 
   async process(job: Job): Promise<Outcome> {
-    let isTaken = false;
+    const attempt = this.#newAttempt(job);
     try {
-      return await this.#transact(async (transaction) => {
-        isTaken = await this.inbox.take(transaction, job.args);
-        if (!isTaken) return "not_taken";
-        await this.#handle(transaction, job, () => this.inbox.done(transaction));
-        return "processed";
-      });
+      const outcome = await attempt.run(() => this.#processAlone(job, attempt));
+      attempt.end(outcome);
+      return outcome;
     } catch (error) {
-      if (this.#cancellation) throw this.#cancellation;
-      // If the take itself has failed, say after a lock timeout, no handler ran, and no attempt is used.
-      if (!isTaken) return this.#logged(job, error, await this.#postpone(job, FAILED_TAKE_DELAY_MS));
-      const decision = decisionOf(error);
-      if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
-      return this.fail(job, error);
+      attempt.fail(error);
+      attempt.end("error");
+      throw error;
     }
   }
 
@@ -93,16 +88,38 @@ export class Processor {
     return this.#logged(job, error, recorded === "ignored" ? "not_taken" : recorded);
   }
 
+  async #processAlone(job: Job, attempt: Attempt): Promise<Outcome> {
+    let isTaken = false;
+    try {
+      return await this.#transact(async (transaction) => {
+        isTaken = await this.inbox.take(transaction, job.args);
+        if (!isTaken) return "not_taken";
+        await this.#handle(transaction, job, () => this.inbox.done(transaction));
+        return "processed";
+      });
+    } catch (error) {
+      if (this.#cancellation) throw this.#cancellation;
+      const decision = decisionOf(error);
+      if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
+      attempt.fail(error);
+      // If the take itself has failed, say after a lock timeout, no handler ran, and no attempt is used.
+      return isTaken ? this.fail(job, error) : this.#logged(job, error, await this.#postpone(job, FAILED_TAKE_DELAY_MS));
+    }
+  }
+
   /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
   async #processBatch(jobs: Job[]): Promise<Outcome[]> {
     const start = performance.now();
+    const attempts = new Map<Job, Attempt>();
     let running: Job | undefined;
     try {
       const areTaken = await this.#transact(async (transaction) => {
         const results = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
         const loans: Loan[] = [];
-        for (running of jobs.filter((_, index) => results[index])) {
-          loans.push(await this.#handle(transaction, running, () => transaction.checkIntact()));
+        for (const job of jobs.filter((_, index) => results[index])) {
+          const attempt = this.#newAttempt(job);
+          attempts.set((running = job), attempt);
+          loans.push(await attempt.run(() => this.#handle(transaction, job, () => transaction.checkIntact())));
         }
         running = undefined;
         if (loans.length > 0) await this.inbox.done(transaction);
@@ -110,8 +127,13 @@ export class Processor {
         return results;
       }, BATCH_LOCK_TIMEOUT_MS);
       this.size.afterBatch(performance.now() - start, jobs.length);
-      return areTaken.map((it) => (it ? "processed" : "not_taken"));
+      return jobs.map((job, index) => {
+        const outcome = areTaken[index] ? "processed" : "not_taken";
+        (attempts.get(job) ?? this.#newAttempt(job)).end(outcome);
+        return outcome;
+      });
     } catch {
+      for (const attempt of attempts.values()) attempt.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
       this.size.afterFailedBatch();
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";
@@ -123,7 +145,12 @@ export class Processor {
     const transaction = await this.inbox.connect();
     if (this.#cancellation) void transaction.kill();
     this.#open.set(transaction, {});
-    return transaction.run(() => work(transaction), lockTimeoutMs).finally(() => this.#open.delete(transaction));
+    const modes = { isolation: this.#settings.isolation, lockTimeoutMs };
+    return transaction.run(() => work(transaction), modes).finally(() => this.#open.delete(transaction));
+  }
+
+  #newAttempt(job: Job): Attempt {
+    return new Attempt(this.#settings.name, job.message);
   }
 
   #handle(transaction: Transaction, job: Job, finish: () => Promise<void>): Promise<Loan> {

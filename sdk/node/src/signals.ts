@@ -1,20 +1,22 @@
 // Node warns about an eleventh listener, so all consumers share one for each signal.
 
-const controllers = new Set<AbortController>();
+import { log, type Logger } from "./log.js";
+
+const controllers = new Map<AbortController, Logger>();
 const actions = new WeakMap<AbortSignal, Set<() => void>>();
 
 /**
  * Returns a signal that SIGTERM and Ctrl-C abort. A second one ends the process.
  * Several consumers, and your broker's loop, can share it.
  */
-export function stopOnSignal(): AbortSignal {
-  return listenForSignals().stop;
+export function stopOnSignal({ logger = console }: { logger?: Logger | undefined } = {}): AbortSignal {
+  return listenForSignals(logger).stop;
 }
 
-export function listenForSignals(): { stop: AbortSignal; unlisten: () => void } {
+export function listenForSignals(logger: Logger): { stop: AbortSignal; unlisten: () => void } {
   const controller = new AbortController();
   if (controllers.size === 0) process.on("SIGTERM", onSignal).on("SIGINT", onSignal);
-  controllers.add(controller);
+  controllers.set(controller, logger);
   return { stop: controller.signal, unlisten: () => unlisten(controller) };
 }
 
@@ -25,10 +27,10 @@ function unlisten(controller: AbortController): void {
 }
 
 function onSignal(): void {
-  const listening = [...controllers];
+  const [listening, loggers] = [[...controllers.keys()], new Set(controllers.values())];
   listening.forEach(unlisten);
   for (const controller of listening) controller.abort();
-  console.warn("stopping");
+  for (const logger of loggers) log(logger, "stopping");
 }
 
 /** Returns a function that withdraws the action. */

@@ -7,6 +7,12 @@ export function storedKey(text: string): string {
   return text.search(INVALID) < 0 ? text : `\\x${bytesOf(text).toString("hex")}`;
 }
 
+/** Returns bytes as the text that they are, or else in hex, so that different ones stay different. */
+export function textOf(bytes: Buffer): string {
+  const text = bytes.toString();
+  return text.includes("\ufffd") && !Buffer.from(text).equals(bytes) ? `\\x${bytes.toString("hex")}` : text;
+}
+
 export function replaceInvalid(text: string): string {
   return text.replace(INVALID, "\ufffd");
 }

@@ -1,7 +1,9 @@
 import type { Pool, PoolClient, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
 import { sqlstateOf } from "./errors.js";
+import { log, type Logger } from "./log.js";
 import { ownParsers } from "./parsers.js";
+import type { Policy } from "./policy.js";
 import { after } from "./time.js";
 
 /** A connection is given up if it takes longer to answer a statement that waits for no handler (W28). */
@@ -12,6 +14,10 @@ const outages = new WeakSet<object>();
 /** Whether a transaction has failed because no connection could be opened, or because its connection was unusable. */
 export const isOutage = (error: unknown): boolean => outages.has(Object(error));
 
+export interface Modes extends Pick<Policy, "isolation"> {
+  lockTimeoutMs?: number | undefined;
+}
+
 /** A transaction on a connection of the pool. */
 export class Transaction {
   readonly client: PoolClient;
@@ -19,6 +25,7 @@ export class Transaction {
   /** Lets the running handler know of abort(). */
   onAbort: ((reason: Error) => void) | undefined;
   readonly #pool: Pool;
+  readonly #logger: Logger;
   #state: "open" | "released" | "discarded" = "open";
   #lost: Error | undefined;
   #killed: Promise<void> | undefined;
@@ -28,26 +35,32 @@ export class Transaction {
   readonly #onError = (error: Error): void => void (this.#lost ??= error);
   readonly #onReady = ({ status }: { status: string }): void => void (this.#status = this.#status === "I" ? "I" : status);
 
-  static async connect(pool: Pool): Promise<Transaction> {
+  static async connect(pool: Pool, logger: Logger): Promise<Transaction> {
     try {
-      return new Transaction(pool, await pool.connect());
+      return new Transaction(pool, await pool.connect(), logger);
     } catch (error) {
       outages.add(Object(error));
       throw error;
     }
   }
 
-  private constructor(pool: Pool, client: PoolClient) {
+  private constructor(pool: Pool, client: PoolClient, logger: Logger) {
     this.#pool = pool;
+    this.#logger = logger;
     this.client = client.on("error", this.#onError); // without a listener, a lost connection ends the process
   }
 
+  /** Whether the server has reported the end of the transaction. */
+  get hasEnded(): boolean {
+    return this.#status === "I";
+  }
+
   /** Commits if `work` resolves, and otherwise rolls back. */
-  async run<T>(work: () => Promise<T>, lockTimeoutMs?: number): Promise<T> {
+  async run<T>(work: () => Promise<T>, modes: Modes = {}): Promise<T> {
     try {
       return await new Promise<T>((resolve, reject) => {
         this.#reject = reject;
-        this.#commit(work, lockTimeoutMs).then(resolve, reject);
+        this.#commit(work, modes).then(resolve, reject);
       });
     } catch (error) {
       await (this.#killed ?? this.rollBack(error));
@@ -56,8 +69,9 @@ export class Transaction {
     }
   }
 
-  async #commit<T>(work: () => Promise<T>, lockTimeoutMs: number | undefined): Promise<T> {
-    await this.query(lockTimeoutMs === undefined ? "BEGIN" : `BEGIN; SET LOCAL lock_timeout = ${lockTimeoutMs}`);
+  async #commit<T>(work: () => Promise<T>, { isolation, lockTimeoutMs }: Modes): Promise<T> {
+    const begin = isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`;
+    await this.query(lockTimeoutMs === undefined ? begin : `${begin}; SET LOCAL lock_timeout = ${lockTimeoutMs}`);
     this.client.connection?.on("readyForQuery", this.#onReady); // pg-native has no connection
     const result = await work();
     await this.query("COMMIT", [], this.commitDeadlineMs);
@@ -72,7 +86,7 @@ export class Transaction {
     const giveUp = (): void => {
       silence = this.#lost = new Error(`the database has not answered within ${deadlineMs} ms`);
       silence.name = "DeadlineError";
-      console.warn(`sequential-inbox: closing a connection: ${silence.message}`);
+      log(this.#logger, `sequential-inbox: closing a connection: ${silence.message}`);
       void this.kill({ isSilent: true });
     };
     // If the event loop was blocked, the answer may be there. Node reads it after the timers, and before the immediates.
@@ -95,7 +109,7 @@ export class Transaction {
     this.#checkUsable();
     const isIdle = (this.client as { readyForQuery?: boolean }).readyForQuery;
     if (!isIdle || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
-    if (this.#status === "I") throw new Error("the handler has ended the transaction");
+    if (this.hasEnded) throw new Error("the handler has ended the transaction");
   }
 
   /** Waits for the statements that pg has queued, rolls them back too, and releases the connection. */

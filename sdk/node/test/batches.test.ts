@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { beforeEach, mock, test } from "node:test";
 import type pg from "pg";
 import type { Delivery, Handler } from "sequential-inbox";
-import { billing, book, column, ledger, pool, until } from "./support.js";
+import { billing, book, column, ledger, pool, workUntil } from "./support.js";
 
 let now = 0;
 mock.method(performance, "now", () => now);
@@ -23,11 +23,6 @@ function faultAt(id: number, fault: (db: pg.PoolClient) => unknown): Handler {
     await book(db, message);
     if (message.id === String(id)) await fault(db);
   };
-}
-
-async function workUntil(consumer: ReturnType<typeof billing>, concurrency: number, condition: string): Promise<void> {
-  const stop = new AbortController();
-  await Promise.all([consumer.work(concurrency, stop.signal), until(condition).finally(() => stop.abort())]);
 }
 
 test("the size grows up to batchSize, and a short rest goes one by one", async () => {
@@ -49,6 +44,7 @@ test("the messages before a failed one stay a batch, and the size shrinks", asyn
 const endings: Record<string, (db: pg.PoolClient) => unknown> = {
   "ROLLBACK": (db) => db.query("ROLLBACK"),
   "a ROLLBACK that nobody awaits": (db) => void db.query("ROLLBACK"),
+  "a ROLLBACK that its text hides": (db) => db.query("/* /* nested */ */ ROLLBACK"),
   "a COMMIT whose error is swallowed": (db) => db.query("COMMIT").catch(() => {}),
   "a swallowed error": (db) => db.query("SELECT 1 / 0").catch(() => {}),
   "a branch that nobody awaits": (db) => void db.query("SELECT").then(() => db.query("SELECT")).catch(() => {}),

@@ -5,10 +5,14 @@ cd "$(dirname "$0")"
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 programs=../../../tests/programs
 
-rm -rf build programs node_modules/sequential-inbox
+rm -rf build generated programs node_modules/sequential-inbox
 mkdir build programs
 npm pack --pack-destination build .. >/dev/null
-npm install --no-save ./build/*.tgz >/dev/null
+# Prisma would download its migration engine, when it is installed and when it runs, unless it is given one. Generating
+# a client does not use it. The second variable and the option turn off its update check, its telemetry and its survey.
+npm install --no-save --ignore-scripts ./build/*.tgz >/dev/null
+PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1 \
+    node_modules/.bin/prisma generate --no-hints --schema libraries/schema.prisma >/dev/null
 sed 's|"./consumer.js"|"sequential-inbox"|' $programs/0.6.0/node/worker.ts >programs/0.6.0.ts
 cp -r $programs/0.7.0/node programs/0.7.0
 node_modules/.bin/tsc

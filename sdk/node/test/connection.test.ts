@@ -8,7 +8,7 @@ import { Kysely, PostgresDialect } from "kysely";
 import pg from "pg";
 import Cursor from "pg-cursor";
 import { Consumer } from "sequential-inbox";
-import { billing, book, column, connectionString, INSERT, lastError, ledger, pool, until } from "./support.js";
+import { billing, book, column, connectionString, INSERT, lastError, ledger, memoryLogger, pool, until, workUntil } from "./support.js";
 
 const ENDED = /the handler has ended/;
 
@@ -33,6 +33,117 @@ test("Drizzle, Kysely, cursors and callbacks write in the handler's transaction"
 test("a deadlock that Drizzle has wrapped uses no attempt", async () => {
   const consumer = billing((db) => drizzle(db).execute(sql`DO 'BEGIN RAISE deadlock_detected; END'`), { maxAttempts: 1 });
   assert.equal(await consumer.process({ id: "m" }), "retry");
+});
+
+test("a transaction of the handler is a savepoint, however it is spelled", async () => {
+  const consumer = billing(async (db, message) => {
+    for (const [begin, end] of [["BEGIN", "ROLLBACK"], ["start  transaction;", "/* a; b */ End Work; -- c"], ["begin work", "abort"]]) {
+      await db.query({ text: begin });
+      await db.query(INSERT, [begin]);
+      await new Promise((resolve, reject) => db.query(end, (error) => (error ? reject(error) : resolve(0))));
+    }
+    await db.query("BEGIN READ ONLY");
+    await assert.rejects(book(db, message), { code: "25006" });
+    await assert.rejects(db.query("COMMIT"), { code: "25P02" });
+    await db.query("ROLLBACK");
+    await db.query("BEGIN READ ONLY");
+    await db.query("COMMIT");
+    for (const text of ["BEGIN", "INSERT INTO ledger (message_id) VALUES ('queued')", "ROLLBACK"]) void db.query(text);
+    await book(db, message);
+    if (message.id === "fails") throw new Error("after all writes");
+  });
+  assert.equal(await consumer.process({ id: "fails" }), "retry");
+  assert.match(await lastError(), /after all writes/);
+  assert.equal(await consumer.process({ id: "m" }), "processed");
+  assert.deepEqual(await ledger(), ["start  transaction;", "m"]);
+});
+
+test("a statement that only looks like the end of a transaction runs", async () => {
+  const consumer = billing((db) => db.query(String.raw`
+    SELECT '; COMMIT', E'\'; COMMIT', $a$ $$; COMMIT $a$, CASE WHEN true THEN 1 END AS "; COMMIT"; -- ; COMMIT
+    SAVEPOINT mine; ROLLBACK TO mine; ROLLBACK WORK TO SAVEPOINT mine; DO $$ BEGIN NULL; END $$;
+    CREATE FUNCTION pg_temp.one() RETURNS int BEGIN ATOMIC SELECT 1; END; DROP FUNCTION pg_temp.one`));
+  assert.equal(await consumer.process({ id: "m" }), "processed");
+});
+
+const LATE = "INSERT INTO ledger (message_id) VALUES ('late')";
+const endings: Record<string, [(db: pg.PoolClient) => Promise<unknown>, RegExp]> = {
+  "ROLLBACK": [(db) => db.query("ROLLBACK"), /rolled the inbox's transaction back/],
+  "COMMIT": [(db) => db.query("COMMIT"), /cannot commit/],
+  "a ROLLBACK with a queued write": [(db) => Promise.allSettled([db.query("ROLLBACK"), db.query(LATE)]), /rolled/],
+  "a ROLLBACK and a write in one text": [(db) => db.query(`SELECT '\\'; ROLLBACK; ${LATE}`), /query of its own/],
+  "ROLLBACK AND CHAIN": [(db) => db.query("ROLLBACK AND CHAIN"), /query of its own/],
+  "a ROLLBACK in a query object": [(db) => db.query(new Cursor("ROLLBACK")).read(1), /query object/],
+  "a ROLLBACK that its text hides": [(db) => db.query("/* /* nested */ */ ROLLBACK"), /inbox_done|has ended/],
+  "a BEGIN without an end": [(db) => db.query("BEGIN"), /left a nested transaction open/],
+  "two transactions at once": [(db) => Promise.allSettled([1, 2].map(() => drizzle(db).transaction(async () => {}))), /at once/],
+};
+for (const [name, [end, reason]] of Object.entries(endings)) {
+  test(`a handler that goes on after ${name} fails, and writes nothing`, async () => {
+    const consumer = billing(async (db, message) => {
+      await book(db, message);
+      await end(db).catch(() => {});
+      await db.query(LATE).catch(() => {});
+    });
+    assert.equal(await consumer.process({ id: "m" }), "retry");
+    assert.match(await lastError(), reason);
+    assert.deepEqual(await ledger(), []);
+  });
+}
+
+test("handlers run at the policy's isolation level, also in a batch and in work", async () => {
+  const bookLevel = (db: pg.PoolClient) => db.query("INSERT INTO ledger (message_id) SELECT current_setting('transaction_isolation')");
+  await billing(bookLevel).process({ id: 0 });
+  await billing(bookLevel, { isolation: "repeatable read" }).process({ id: 1 });
+  const consumer = billing(bookLevel, { isolation: "serializable", batchSize: 4 });
+  await consumer.processBatch([2, 3, 4, 5].map((id) => ({ id })));
+  await consumer.put({ id: 6 });
+  await workUntil(consumer, 1, "count(*) = 7 FROM ledger");
+  assert.deepEqual(await ledger(), ["read committed", "repeatable read", ...Array(5).fill("serializable")]);
+});
+
+test("at repeatable read, a lost update is a conflict", async () => {
+  await pool.query(INSERT, ["first"]);
+  const consumer = billing(async (db) => {
+    await pool.query("UPDATE ledger SET message_id = 'rival'");
+    await db.query("UPDATE ledger SET message_id = 'ours'");
+  }, { isolation: "repeatable read", maxAttempts: 1 });
+  assert.deepEqual([await consumer.process({ id: "m" }), await ledger()], ["retry", ["rival"]]);
+});
+
+test("a nested transaction that asks for another isolation level is logged once", async () => {
+  const logger = memoryLogger();
+  const consumer = billing(async (db) => {
+    for (const isolationLevel of ["repeatable read", "serializable"] as const) await drizzle(db).transaction(async () => {}, { isolationLevel });
+    await drizzle(db).transaction((tx) => tx.setTransaction({ isolationLevel: "read committed" }));
+  }, { isolation: "repeatable read", logger });
+  assert.deepEqual(await consumer.processBatch([{ id: 1 }, { id: 2 }]), ["processed", "processed"]);
+  const line = (level: string) => `billing: a nested transaction asks for ${level}, but runs at repeatable read: set the option isolation`;
+  assert.deepEqual(logger.lines, [line("serializable"), line("read committed")]);
+});
+
+test("put within a client's transaction commits or rolls back with it, in a pool of one", async (t) => {
+  const single = new pg.Pool({ connectionString, max: 1 });
+  const client = await single.connect();
+  t.after(() => (client.release(), single.end()));
+  const consumer = new Consumer(single, "billing", book);
+  for (const end of ["ROLLBACK", "COMMIT"]) {
+    await client.query("BEGIN");
+    await consumer.put({ id: end }, { within: client });
+    await client.query(end);
+  }
+  await assert.rejects(consumer.put({ id: null }, { within: client }), { code: /^22/ });
+  for (const within of [null, {}, "db"]) await assert.rejects(consumer.put({ id: "m" }, { within } as never), /within must be/);
+  assert.deepEqual(await column("SELECT idempotence_id FROM inbox.inbox_messages"), ["COMMIT"]);
+});
+
+test("a handler stores a follow-up only if it succeeds", async () => {
+  const consumer: Consumer = billing(async (db, { id, context }) => {
+    await consumer.put({ id: `after ${id}`, context }, { within: db });
+    assert.notEqual(id, "fails");
+  }, { backoffMs: 3_600_000 });
+  assert.deepEqual(await consumer.processBatch(["fails", "m"].map((id) => ({ id, context: id }))), ["retry", "processed"]);
+  assert.deepEqual((await consumer.poll(10)).map((it) => it.id), ["after m"]);
 });
 
 test("a kept connection refuses every style of query", async () => {

@@ -7,8 +7,9 @@ import { readdirSync } from "node:fs";
 import { createRequire } from "node:module";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
+import pg from "pg";
 import { Consumer, Permanent, type Handler, type Policy } from "sequential-inbox";
-import { book, column, connectionString, drain, ledger, pool, until } from "./support.js";
+import { book, column, connectionString, drain, ledger, memoryLogger, pool, until } from "./support.js";
 
 function node(...args: string[]): ChildProcessWithoutNullStreams {
   return spawn(process.execPath, args, { env: { ...process.env, DATABASE_URL: connectionString }, timeout: 120_000, killSignal: "SIGKILL" });
@@ -92,6 +93,55 @@ test("after the shutdown timeout, no timer or socket of ours keeps the process a
     consumer.put({ id: "m" }).then(() => consumer.work()).then(() => pool.end());`);
   assert.deepEqual(await once(child, "exit"), [0, null]);
   assert.deepEqual(await column("SELECT id, attempts, alone FROM inbox.inbox_poll('billing')"), ["m", 0, false]);
+});
+
+test("a second handler cannot work under the same name, until the first has stopped", async (t) => {
+  const twin = new pg.Pool({ connectionString });
+  t.after(() => twin.end());
+  const [first, stopped, other] = [new AbortController(), AbortSignal.abort(), async () => {}];
+  const working = new Consumer(pool, "billing", book).work(1, first.signal);
+  try {
+    for (const it of [pool, twin]) await assert.rejects(new Consumer(it, "billing", other).work(1, stopped), /another handler already works/);
+    await new Consumer(twin, "billing", book).work(1, stopped);
+    await new Consumer(pool, "shipping", other).work(1, stopped);
+    await new Consumer(pool, "billing", other, { schema: "other" }).work(1, stopped);
+    await new Consumer(new pg.Pool({ connectionString: connectionString.replace("sdk_node", "other") }), "billing", other).work(1, stopped);
+  } finally {
+    first.abort();
+  }
+  await Promise.all([new Consumer(pool, "billing", other).work(1, stopped), working]);
+
+  await assert.rejects(new Consumer(pool, "billing", book, { schema: "missing" }).work(), /not installed/);
+  await new Consumer(pool, "billing", other, { schema: "missing" }).work(1, stopped);
+});
+
+test("closures of one function can work under one name, with a warning", async () => {
+  const [logger, stop] = [memoryLogger(), new AbortController()];
+  const working = [1, 2].map(() => new Consumer(pool, "billing", async () => {}, { logger }).work(1, stop.signal));
+  stop.abort();
+  await Promise.all(working);
+  assert.match(logger.lines.join("\n"), /^billing: two functions work under this name.*$/);
+});
+
+test("with a logger, nothing goes to the console", async () => {
+  const child = node("-e", `
+    const { Consumer, stopOnSignal } = require("sequential-inbox");
+    const pool = new (require("pg").Pool)({ connectionString: process.env.DATABASE_URL });
+    const logger = { warn: (line) => console.log(line) };
+    const consumer = new Consumer(pool, "billing", () => Promise.reject(new RangeError()), { logger, maxAttempts: 1 });
+    const working = [consumer.work(1), consumer.work(1, stopOnSignal({ logger }))];
+    consumer.process({ id: "m" }).then(() => {
+      pool.emit("error", new Error("reset"));
+      process.kill(process.pid, "SIGTERM");
+    });
+    Promise.all(working).then(() => pool.end());`);
+  const lines = 'billing: message "m" failed with RangeError: dead_letter\nsequential-inbox: lost a connection: Error: reset\nstopping\n';
+  assert.deepEqual(await Promise.all([text(child.stdout), text(child.stderr), once(child, "exit")]), [lines, "", [0, null]]);
+});
+
+test("a logger that throws changes no outcome", async () => {
+  const consumer = new Consumer(pool, "billing", () => Promise.reject(), { logger: { warn: () => assert.fail() } });
+  assert.equal(await consumer.process({ id: "m" }), "retry");
 });
 
 test("work gives the signals back when it fails", async () => {

@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import { after, beforeEach } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";
-import { Consumer, install, type Message, type Policy } from "sequential-inbox";
+import { Consumer, install, type Message } from "sequential-inbox";
 
 const url = new URL(process.env.DATABASE_URL ?? assert.fail("set DATABASE_URL, with a role that can create databases"));
 const server = new pg.Pool({ connectionString: url.href });
@@ -31,8 +31,10 @@ export const INSERT = "INSERT INTO ledger (message_id) VALUES ($1)";
 
 export const book = (db: pg.PoolClient, message: Message): Promise<unknown> => db.query(INSERT, [message.id]);
 
-export function billing(handle: ConstructorParameters<typeof Consumer>[2], policy: Partial<Policy> = {}): Consumer {
-  return new Consumer(pool, "billing", handle, policy);
+type Arguments = ConstructorParameters<typeof Consumer>;
+
+export function billing(handle: Arguments[2], options: Arguments[3] = {}): Consumer {
+  return new Consumer(pool, "billing", handle, options);
 }
 
 export async function column(sql: string): Promise<unknown[]> {
@@ -49,6 +51,15 @@ export async function until(condition: string): Promise<void> {
     assert(Date.now() < end, `it never became true: ${condition}`);
     await sleep(50);
   }
+}
+
+export async function workUntil(consumer: Consumer, concurrency: number, condition: string): Promise<void> {
+  const stop = new AbortController();
+  await Promise.all([consumer.work(concurrency, stop.signal), until(condition).finally(() => stop.abort())]);
+}
+
+export function memoryLogger(): { lines: string[]; warn(line: string): void } {
+  return { lines: [], warn(line) { this.lines.push(line); } };
 }
 
 export async function drain(consumer: Consumer): Promise<void> {

@@ -1,23 +1,23 @@
 // The values that JavaScript lets a program pass or throw.
 
 import assert from "node:assert/strict";
+import type { Socket } from "node:net";
 import { test } from "node:test";
 import pg from "pg";
 import { Consumer, Permanent, Postpone } from "sequential-inbox";
-import { billing, book, column, connectionString, drain, lastError, ledger } from "./support.js";
+import { billing, book, column, connectionString, drain, lastError, ledger, pool } from "./support.js";
 
 test("a field of the wrong type is refused before any SQL", async () => {
   const unused = new pg.Pool();
   const consumer = new Consumer(unused, "billing", book);
   const wrong = {
-    id: [2 ** 53, 1.5, NaN, {}, true, Buffer.from("m")],
+    id: [2 ** 53, 1.5, NaN, {}, true],
     context: [2 ** 53, []],
     type: [1],
-    position: ["first", 1.5, 2n ** 63n],
     payload: ["text", {}],
     payloadText: [{}, 1, Buffer.from("m")],
     messageKey: ["text"],
-    headers: ["{}", new Map(), { trace: Buffer.from("m") }],
+    headers: ["{}", [], { sent: new Date() }],
   };
   for (const [field, values] of Object.entries(wrong)) {
     for (const message of values.map((value) => ({ id: "m", [field]: value }))) {
@@ -39,7 +39,9 @@ test("a wrong option is refused when it is given", async () => {
     batchSize: [0, 4.5, 10_001],
     pollIntervalMs: [0, "1"],
     shutdownTimeoutMs: [-1, NaN],
+    isolation: ["snapshot", "SERIALIZABLE; SELECT"],
     schema: [""],
+    logger: [{}, console.log],
   };
   for (const [option, values] of Object.entries(wrong)) {
     for (const value of values) assert.throws(() => billing(book, { [option]: value }), new RegExp(`${option} must`));
@@ -60,6 +62,52 @@ test("a view of bytes and a lone surrogate are stored unchanged", async () => {
   await consumer.put({ id: "surrogate", context: "c", payloadText: "\udfff🙂" });
   await drain(consumer);
   assert.deepEqual(seen, ["0203", "edbfbff09f9982"]);
+});
+
+test("a bad position is a dead letter, in each call", async () => {
+  await pool.query("SELECT inbox.inbox_declare_sequence('positions', ordering => 'position')");
+  const consumer = new Consumer(pool, "positions", book, { batchSize: 50 });
+  const bad = ["", "first", "1.0", "\u00a01", 1.5, NaN, 2 ** 53, 2n ** 63n, Buffer.from([0xff]), {} as never, 0];
+  const messages = (call: string) => bad.map((position, n) => ({ id: `${call}-${n}`, context: `${call}-${n}`, position }));
+  for (const message of messages("process")) assert.equal(await consumer.process(message), "dead_letter");
+  for (const message of messages("put")) await consumer.put(message);
+  const outcomes = await consumer.processBatch([...messages("batch"), { id: "good", context: "c", position: Buffer.from(" 1") }]);
+  assert.deepEqual(outcomes, [...bad.map(() => "dead_letter"), "processed"]);
+  const dead = "SELECT count(*)::int FROM inbox.inbox_messages WHERE status = 'dead' AND last_error LIKE '%position must%'";
+  assert.deepEqual([await column(dead), await ledger()], [[3 * bad.length], ["good"]]);
+});
+
+test("keys and headers can be bytes, and the handler sees the same text at each attempt", async () => {
+  const bytes = (text: string): Buffer => Buffer.from(text);
+  const seen: unknown[] = [];
+  const consumer = billing(async (_, { id, context, type, headers, attempts }) => {
+    seen.push({ id, context, type, headers });
+    assert.equal(attempts, 1);
+  }, { backoffMs: 0 });
+  const values = { text: bytes("é\ufffd"), binary: new Uint8Array([0xff, 0]), twice: [bytes("a"), "b"] };
+  const asMap = new Map(Object.entries(values).map(([name, it]) => [bytes(name), it]));
+  for (const [id, headers] of [["object", values], ["map", asMap]] as const) {
+    assert.equal(await consumer.process({ id: bytes(id), context: Buffer.from([0xfe]), type: bytes("paid"), headers }), "retry");
+    await drain(consumer);
+    const expected = { id, context: "\\xfe", type: "paid", headers: { text: "é\ufffd", binary: "\\xff00", twice: ["a", "b"] } };
+    assert.deepEqual(seen.splice(0), [expected, expected]);
+  }
+  for (const id of [Buffer.from([0xfe]), Buffer.from([0xff]), bytes("a\0"), "a\0"]) await billing(book).process({ id });
+  assert.deepEqual(await ledger(), ["\\xfe", "\\xff", "\\x6100"]);
+});
+
+test("a poll receives a text payload once, and gives it as text and as bytes", async (t) => {
+  const single = new pg.Pool({ connectionString, max: 1, idleTimeoutMillis: 0 });
+  t.after(() => single.end());
+  let socket!: Socket;
+  single.on("connect", (client) => (socket = client.connection.stream as Socket));
+  const consumer = new Consumer(single, "billing", book);
+  const texts = ["\ufeffé".repeat(20_000), "", null];
+  for (const [id, payloadText] of texts.entries()) await consumer.put({ id, payloadText });
+  const before = socket.bytesRead;
+  const polled = (await consumer.poll(3)).sort((a, b) => Number(a.id) - Number(b.id));
+  assert(socket.bytesRead - before < 110_000, `${socket.bytesRead - before} bytes for a payload of 100,000`);
+  assert.deepEqual(polled.map((it) => [it.payloadText, it.payload]), texts.map((it) => [it, it === null ? null : Buffer.from(it)]));
 });
 
 test("every number is a delay", async () => {

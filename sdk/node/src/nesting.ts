@@ -1,0 +1,84 @@
+import type { PoolClient, QueryResult } from "pg";
+import type { Control } from "./control.js";
+import { ownParsers } from "./parsers.js";
+
+const SAVEPOINT = "SAVEPOINT inbox_nested";
+
+/**
+ * Carries out a handler's BEGIN, COMMIT and ROLLBACK within our transaction. The server would only warn about the BEGIN,
+ * and after the ROLLBACK, it would commit each further statement by itself.
+ */
+export class Nesting {
+  /** Why the handler can no longer succeed. */
+  failure: Error | undefined;
+  readonly #client: PoolClient;
+  readonly #warn: (text: string) => void;
+  /** A shared transaction is ours under another name, so its rollback fails the handler. */
+  #open: "savepoint" | "shared" | undefined;
+  #sharesNext = false;
+
+  constructor(client: PoolClient, warn: (text: string) => void) {
+    this.#client = client;
+    this.#warn = warn;
+  }
+
+  get isOpen(): boolean {
+    return this.#open !== undefined;
+  }
+
+  /** The next transaction spans the whole handler. It needs no savepoint, which would cost two round trips. */
+  shareNext(): void {
+    this.#sharesNext = true;
+  }
+
+  /** Queues its statements before it returns, so that they keep their place among those that nobody awaits. */
+  async run(control: Control): Promise<QueryResult> {
+    const { command } = control;
+    if (command === "BEGIN") await this.#begin(control);
+    else if (command === "SET") await this.#setModes([], control);
+    else if (command === "COMMIT") await this.#commit();
+    else if (command === "ROLLBACK") await this.#rollBack();
+    else this.#fail("the handler would end the inbox's transaction: send a plain BEGIN, COMMIT or ROLLBACK as a query of its own");
+    return { command, rowCount: null, oid: 0, fields: [], rows: [] };
+  }
+
+  #begin(control: Control): Promise<void> {
+    // Their statements would alternate on one connection, and the rollback of one would undo writes of the other.
+    if (this.isOpen) this.#fail("the handler has begun two transactions at once: await the first, or use its savepoints");
+    this.#open = this.#sharesNext ? "shared" : "savepoint";
+    this.#sharesNext = false;
+    return this.#setModes(this.#open === "savepoint" ? [SAVEPOINT] : [], control);
+  }
+
+  /** READ ONLY ends with the savepoint. The isolation level cannot change after the take. */
+  async #setModes(statements: string[], { isolation, isReadOnly }: Control): Promise<void> {
+    if (isReadOnly) statements.push("SET TRANSACTION READ ONLY");
+    if (isolation) statements.push("SHOW transaction_isolation");
+    if (statements.length === 0) return;
+    const results = await this.#client.query({ text: statements.join("; "), types: ownParsers });
+    const running = [results].flat().at(-1)?.rows[0]?.transaction_isolation;
+    if (isolation !== running) this.#warn(`a nested transaction asks for ${isolation}, but runs at ${running}: set the option isolation`);
+  }
+
+  async #commit(): Promise<void> {
+    const open = this.#open ?? this.#fail("the handler cannot commit the inbox's transaction: it must return instead");
+    this.#open = undefined;
+    try {
+      if (open === "savepoint") await this.#client.query(`RELEASE ${SAVEPOINT}`);
+    } catch (error) {
+      this.#open = open; // a statement has failed in it, and a ROLLBACK can still follow
+      throw error;
+    }
+  }
+
+  async #rollBack(): Promise<void> {
+    const open = this.#open;
+    this.#open = undefined;
+    if (open === "savepoint") await this.#client.query(`ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
+    else this.failure ??= new Error("the handler has rolled the inbox's transaction back");
+  }
+
+  #fail(reason: string): never {
+    throw (this.failure ??= new Error(reason));
+  }
+}

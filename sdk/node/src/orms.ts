@@ -1,0 +1,95 @@
+// Turns a handler that takes an ORM's transaction into a Handler. The ORM begins that transaction on our connection, in
+// its usual way. Its types are inferred from the arguments, so that the package needs none of the ORMs.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { Pool, type PoolClient } from "pg";
+import { wrongType } from "./errors.js";
+import { checkHandler, type Handler, type HandlerWithSignal } from "./handler.js";
+import { nestingOf } from "./loan.js";
+import type { Message } from "./message.js";
+import { MAX_TIMER_MS } from "./time.js";
+
+type OrmHandler<Tx> = (tx: Tx, message: Message, signal: AbortSignal) => Promise<unknown>;
+type Body<Tx> = (tx: Tx) => Promise<unknown>;
+
+/** `withDrizzle((pool) => drizzle(pool, { schema }), async (tx, message) => …)` */
+export function withDrizzle<Tx>(create: (pool: Pool) => { transaction(body: Body<Tx>): Promise<unknown> }, handle: OrmHandler<Tx>): Handler {
+  return withLendingPool(create, handle, (drizzle, body) => drizzle.transaction(body));
+}
+
+/** `withKysely((pool) => new Kysely<Database>({ dialect: new PostgresDialect({ pool }) }), async (trx, message) => …)` */
+export function withKysely<Tx>(
+  create: (pool: Pool) => { transaction(): { execute(body: Body<Tx>): Promise<unknown> } },
+  handle: OrmHandler<Tx>,
+): Handler {
+  return withLendingPool(create, handle, (kysely, body) => kysely.transaction().execute(body));
+}
+
+/** `withPrisma((pool) => new PrismaClient({ adapter: new PrismaPg(pool) }), async (tx, message) => …)` */
+export function withPrisma<Tx>(
+  create: (pool: Pool) => { $transaction(body: Body<Tx>, options: { maxWait: number; timeout: number }): Promise<unknown> },
+  handle: OrmHandler<Tx>,
+): Handler {
+  const limits = { maxWait: MAX_TIMER_MS, timeout: MAX_TIMER_MS }; // the policy has the timeout, and Prisma's is 5 seconds
+  return withLendingPool(create, handle, (prisma, body) => prisma.$transaction(body, limits));
+}
+
+/** `withTypeOrm(dataSource, async (manager, message) => …)` */
+export function withTypeOrm<Manager extends { transaction(body: Body<unknown>): Promise<unknown> }>(
+  dataSource: { createQueryRunner(): { manager: Manager; connect(): Promise<unknown> } },
+  handle: OrmHandler<Manager>,
+): Handler {
+  if (typeof dataSource?.createQueryRunner !== "function") throw wrongType("the first argument", "a DataSource", dataSource);
+  return inTransaction(handle, (db, body) => {
+    const runner = dataSource.createQueryRunner();
+    runner.connect = async () => db;
+    return runner.manager.transaction(() => body(runner.manager));
+  });
+}
+
+/** `withKnex(knex, async (trx, message) => …)` */
+export function withKnex<Tx>(
+  knex: { transaction(body: Body<Tx>, config: { connection: unknown }): Promise<unknown> },
+  handle: OrmHandler<Tx>,
+): Handler {
+  if (typeof knex?.transaction !== "function") throw wrongType("the first argument", "an instance of Knex", knex);
+  return inTransaction(handle, (db, body) => knex.transaction(body, { connection: db }));
+}
+
+const originals = new WeakMap<HandlerWithSignal, object>();
+
+/** Returns the function that the application has written. */
+export const originalOf = (handle: HandlerWithSignal): object => originals.get(handle) ?? handle;
+
+function inTransaction<Tx>(handle: OrmHandler<Tx>, transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>): Handler {
+  checkHandler(handle);
+  const handler: Handler = async (db, message, signal = new AbortController().signal) => {
+    let result: Promise<unknown> | undefined;
+    nestingOf(db)?.shareNext();
+    await transact(db, async (tx) => (result = Promise.resolve(handle(tx, message, signal))));
+    return result; // after trx.commit() or trx.rollback(), Knex does not wait for it
+  };
+  originals.set(handler, handle);
+  return handler;
+}
+
+/** The connection of the handler that is about to start, until its ORM has taken it. */
+const offers = new AsyncLocalStorage<PoolClient[]>();
+
+/** For ORMs that take connections only from their pool. They get one that has nothing but the handler's connection. */
+function withLendingPool<Orm, Tx>(
+  create: (pool: Pool) => Orm,
+  handle: OrmHandler<Tx>,
+  transact: (orm: Orm, body: Body<Tx>) => Promise<unknown>,
+): Handler {
+  if (typeof create !== "function") throw wrongType("the first argument", "a function that makes a client from a pool", create);
+  const refuse = (): Promise<never> => Promise.reject(new Error("this client only begins the handler's transaction: use that"));
+  const orm = create(Object.assign(new Pool(), { connect: async () => offers.getStore()?.pop() ?? refuse(), query: refuse }));
+  return inTransaction(handle, (db, body) => {
+    const offer = [db];
+    return offers.run(offer, transact, orm, async (tx) => {
+      if (offer.length > 0) throw new Error("the ORM has used a connection of its own: make its client from the given pool");
+      return body(tx);
+    });
+  });
+}

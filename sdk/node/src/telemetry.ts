@@ -1,0 +1,114 @@
+// Spans and metrics, by OpenTelemetry's conventions for messaging, if the application has its API.
+
+import type * as Api from "@opentelemetry/api";
+import { classOf } from "./errors.js";
+import type { Message } from "./message.js";
+
+const SCOPE = "sequential_inbox";
+const BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
+
+let loaded: typeof Api | undefined;
+try {
+  loaded = require("@opentelemetry/api"); // directly in a `try`, a bundler lets it be missing too
+} catch {
+  loaded = undefined;
+}
+
+/** An error in telemetry never affects a message. */
+function withApi<T>(use: (api: typeof Api) => T): T | undefined {
+  try {
+    return loaded && use(loaded);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Returns the headers that name the current span, or none if these headers already name one. They have no baggage. */
+export function traceHeaders(headers: object): Record<string, string> {
+  const added = withApi((api) => {
+    const current = api.trace.getSpanContext(api.context.active());
+    const carrier: Record<string, string> = {};
+    if (!current || !api.isSpanContextValid(current) || spanContextIn(api, headers)) return carrier;
+    api.propagation.inject(api.trace.setSpanContext(api.ROOT_CONTEXT, current), carrier);
+    return Object.keys(headers).some((name) => Object.hasOwn(carrier, name.toLowerCase())) ? {} : carrier;
+  });
+  return added ?? {};
+}
+
+/** Workers outlive the span in which they were started, and their messages do not belong to it. */
+export function outsideOfTraces<T>(work: () => T): T {
+  return loaded ? loaded.context.with(loaded.ROOT_CONTEXT, work) : work();
+}
+
+/** One attempt at a message. Nothing of its content, and no error's text, leaves the process. */
+export class Attempt {
+  readonly #start = performance.now();
+  readonly #attributes: Record<string, string>;
+  #span: Api.Span | undefined;
+  #context: Api.Context | undefined;
+
+  constructor(consumer: string, { id, headers }: Message) {
+    this.#attributes = {
+      "messaging.system": SCOPE,
+      "messaging.operation.name": "process",
+      "messaging.operation.type": "process",
+      "messaging.destination.name": consumer,
+    };
+    withApi((api) => {
+      const parent = parentOf(api, headers ?? {});
+      const options = { kind: api.SpanKind.CONSUMER, attributes: { ...this.#attributes, "messaging.message.id": id ?? undefined } };
+      this.#span = api.trace.getTracer(SCOPE).startSpan(`process ${consumer}`, options, parent);
+      this.#context = api.trace.setSpan(parent, this.#span);
+    });
+  }
+
+  /** Makes the span current. */
+  run<T>(work: () => T): T {
+    return loaded && this.#context ? loaded.context.with(this.#context, work) : work();
+  }
+
+  fail(error: unknown): void {
+    withApi((api) => {
+      this.#attributes["error.type"] = classOf(error);
+      this.#span?.setStatus({ code: api.SpanStatusCode.ERROR });
+    });
+  }
+
+  /** `repeated` is not counted, because the message runs again after its batch was rolled back. */
+  end(outcome: string): void {
+    const seconds = (performance.now() - this.#start) / 1000;
+    this.#attributes["inbox.outcome"] = outcome;
+    withApi(() => this.#span?.setAttributes(this.#attributes).end());
+    if (outcome === "repeated") return;
+    withApi((api) => {
+      const { consumed, duration } = instrumentsOf(api.metrics.getMeterProvider());
+      consumed.add(1, this.#attributes, this.#context);
+      duration.record(seconds, this.#attributes, this.#context);
+    });
+  }
+}
+
+/** The current span is closer than the producer's if it is in the same trace, as that of an instrumented Kafka client. */
+function parentOf(api: typeof Api, headers: object): Api.Context {
+  const [active, named] = [api.context.active(), spanContextIn(api, headers)];
+  return !named || named.traceId === api.trace.getSpanContext(active)?.traceId ? active : api.propagation.extract(active, headers);
+}
+
+function spanContextIn(api: typeof Api, headers: object): Api.SpanContext | undefined {
+  return api.trace.getSpanContext(api.propagation.extract(api.ROOT_CONTEXT, headers));
+}
+
+/** By provider, because the application can register its own after the first message. */
+const instruments = new WeakMap<Api.MeterProvider, { consumed: Api.Counter; duration: Api.Histogram }>();
+
+function instrumentsOf(provider: Api.MeterProvider): { consumed: Api.Counter; duration: Api.Histogram } {
+  const known = instruments.get(provider);
+  if (known) return known;
+  const meter = provider.getMeter(SCOPE);
+  const created = {
+    consumed: meter.createCounter("messaging.client.consumed.messages", { unit: "{message}" }),
+    duration: meter.createHistogram("messaging.process.duration", { unit: "s", advice: { explicitBucketBoundaries: BUCKETS } }),
+  };
+  instruments.set(provider, created);
+  return created;
+}
