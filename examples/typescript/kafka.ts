@@ -5,12 +5,11 @@
 // The options are those of @platformatic/kafka, such as groupId=orders or sessionTimeout=6000. That library reads
 // records that are compressed with zstd only on Node 22.15 or later.
 
-import { isUtf8 } from "node:buffer";
 import { addAbortSignal } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as Kafka from "@platformatic/kafka";
 import pg from "pg";
-import { Consumer, Permanent, stopOnSignal, type Message } from "sequential-inbox";
+import { Consumer, Permanent, stopOnSignal, type Delivery, type Message } from "sequential-inbox";
 
 type KafkaRecord = Kafka.Message<Buffer | undefined, Buffer | undefined, Buffer, Buffer | undefined>;
 
@@ -32,14 +31,11 @@ async function reserve(db: pg.PoolClient, message: Message): Promise<void> {
   await db.query("INSERT INTO reservation (sku, message_id, order_id) VALUES ($1, $2, $3)", [sku, message.id, message.context]);
 }
 
-/** Writes bytes that are no text in hexadecimal. A lossy conversion would merge different keys. */
-const text = (data: Buffer): string => (isUtf8(data) ? data.toString() : `\\x${data.toString("hex")}`);
-
 /** Without the header `id`, a record becomes a dead letter. Without a key, it is deduplicated but not ordered. */
-function read({ key, value, topic, partition, offset, headers: all }: KafkaRecord): Message {
-  const headers = Object.fromEntries([...all].flatMap(([name, it]) => (it ? [[text(name), text(it)]] : [])));
-  headers.kafka_record = `${topic}-${partition}@${offset}`;
-  return { id: headers.id ?? null, context: key?.length ? text(key) : null, payload: value, messageKey: key, headers };
+function read({ key, value, topic, partition, offset, headers: all }: KafkaRecord): Delivery {
+  const headers = Object.fromEntries([...all].filter(([, it]) => it));
+  headers.kafka_record = Buffer.from(`${topic}-${partition}@${offset}`);
+  return { id: headers.id ?? null, context: key?.length ? key : null, payload: value, messageKey: key, headers };
 }
 
 /** Repeats the records until the inbox has them, so that no later one overtakes them. Rejects only at the stop. */
