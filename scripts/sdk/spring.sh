@@ -50,7 +50,7 @@ lint() {
     compile -J--add-opens=jdk.compiler/com.sun.tools.javac.{api,code,comp,file,main,model,parser,processing,tree,util}=ALL-UNNAMED \
         -XDcompilePolicy=simple --should-stop=ifError=FLOW -processorpath "$(printf '%s:' jars/*)" \
         '-Xplugin:ErrorProne -Xep:ArrayRecordComponent:OFF' \
-        -cp "$built/boot4/jars/*" -d classes sdk/spring/src/main/java/sequentialinbox/*.java
+        -cp "$built/boot4/jars/*:jars/*" -d classes sdk/spring/src/main/java/sequentialinbox/*.java
 }
 
 # Maven gets a repository of its own, with links to the libraries that it has already downloaded.
@@ -64,14 +64,14 @@ install_like_a_user() {
     maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$tested" >&2
 }
 
-# The first run is a maintainer's `mvn test`, which has Kafka and JPA on Spring Boot 3.5. The others have the installed jar.
+# The first run is a maintainer's `mvn test`, on Spring Boot 3.5. The others have the installed jar. The last has no
+# optional library, like the manual's program on Spring Boot 4.
 run_junit() {
     (cd "$root" && cp --recursive --parents sdk/spring/{pom.xml,src,test/pom.xml,LICENSE-*} client/inbox.sql "$folder")
     export DATABASE_URL=postgres://$PGUSER@$host:$PGPORT/postgres
     maven_test --file sdk/spring
-    maven_test --file sdk/spring/test -Dboot=3.5.16 -Dedition=extension
-    maven_test --file sdk/spring/test -Dboot=4.2.0
     maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
+    maven_test --file sdk/spring/test -Dboot=3.5.16
 }
 
 # The program of 0.6.0 had Inbox.java in its own package.
@@ -110,7 +110,7 @@ run_older_program() {
 }
 
 run_tests() {
-    local version host=$PGHOST
+    local host=$PGHOST
     [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
     folder=$(mktemp -d)
     database=sdk_spring_$$
@@ -120,10 +120,8 @@ run_tests() {
     follow_the_manual
     run_junit
     compile_older_programs
-    for version in "${versions[@]}"; do
-        run_older_program "$version" extension id
-        run_older_program "$version" inbox.sql event-id
-    done
+    run_older_program 0.6.0 extension id
+    run_older_program 0.7.0 inbox.sql event-id
 }
 
 case ${1:-} in

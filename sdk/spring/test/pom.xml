@@ -1,6 +1,6 @@
 <!--
-  Runs the tests on the installed jar, in an application with nothing else, and thus without Kafka and JPA. Pass
-  -Dboot=VERSION. With Spring Boot 4 and -Dbare=false, it has both.
+  Runs the tests on the installed jar, in an application with nothing else, and thus without the tests of other libraries.
+  Pass -Dboot=VERSION. With Spring Boot 4 and -Dbare=false, it has those libraries.
 -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -12,7 +12,7 @@
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <bare>true</bare>
-    <uncompiled>**/KafkaTest.java</uncompiled>
+    <uncompiled>%regex[.*(Kafka|Rabbit|Jpa|Telemetry|Health|Parser|SpringTest).*]</uncompiled>
   </properties>
 
   <dependencyManagement>
@@ -60,12 +60,19 @@
 
   <profiles>
     <profile>
-      <id>kafka-and-jpa</id>
+      <id>libraries</id>
       <activation><property><name>bare</name><value>false</value></property></activation>
       <properties><uncompiled>nothing</uncompiled></properties>
       <dependencies>
         <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-data-jpa</artifactId></dependency>
         <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-kafka</artifactId></dependency>
+        <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-rabbitmq</artifactId></dependency>
+        <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-actuator</artifactId></dependency>
+        <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-micrometer-tracing-brave</artifactId></dependency>
+        <dependency><groupId>org.springframework</groupId><artifactId>spring-test</artifactId></dependency>
+        <dependency><groupId>io.micrometer</groupId><artifactId>micrometer-tracing-bridge-brave</artifactId></dependency>
+        <dependency><groupId>com.google.code.gson</groupId><artifactId>gson</artifactId></dependency>
+        <dependency><groupId>org.apache.avro</groupId><artifactId>avro</artifactId><version>1.12.0</version></dependency>
       </dependencies>
     </profile>
   </profiles>

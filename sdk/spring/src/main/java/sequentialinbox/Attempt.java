@@ -1,13 +1,16 @@
 package sequentialinbox;
 
+import java.lang.reflect.Method;
 import java.time.Duration;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeoutException;
 import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -44,6 +47,7 @@ final class Attempt implements TransactionSynchronization {
     private final Calls calls;
     private final TransactionRunner transactions;
     private final List<Delivery> deliveries;
+    private final List<Span> spans;
     private volatile Calls.Taken taken = new Calls.Taken(List.of(), null);
     private Commit commit;
     private Throwable error;
@@ -55,11 +59,24 @@ final class Attempt implements TransactionSynchronization {
     private Thread thread;
     private Result result;
 
-    Attempt(Processor processor, List<Delivery> deliveries) {
+    Attempt(Processor processor, List<Delivery> deliveries, List<Span> spans) {
         this.processor = processor;
         this.calls = processor.calls();
         this.transactions = calls.database().transactions();
         this.deliveries = List.copyOf(deliveries);
+        this.spans = spans;
+    }
+
+    /** The one whose transaction is current in this thread, once it has taken a message. */
+    static Optional<Attempt> current() {
+        if (!TransactionSynchronizationManager.isSynchronizationActive()) return Optional.empty();
+        return TransactionSynchronizationManager.getSynchronizations().stream()
+            .filter(Attempt.class::isInstance).map(Attempt.class::cast).findAny();
+    }
+
+    /** A method joins the transaction, and asks for this isolation level. */
+    void onJoin(Method method, int level) {
+        processor.checkIsolation(method, level, session);
     }
 
     /** An abandoned handler must not keep the JVM alive. */
@@ -85,6 +102,7 @@ final class Attempt implements TransactionSynchronization {
     }
 
     private Result transact() {
+        var leaveSpan = (isBatch() ? Span.NONE : spans.get(0)).enter();
         try {
             calls.database().transaction(it -> {
                 begin(it);
@@ -94,6 +112,8 @@ final class Attempt implements TransactionSynchronization {
             });
         } catch (RuntimeException | Error later) {
             if (error == null) error = later; // a failed rollback must not hide its cause
+        } finally {
+            leaveSpan.run();
         }
         var isCommitted = commit != null && commit.hasSucceeded();
         if (commit != null && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
@@ -114,12 +134,21 @@ final class Attempt implements TransactionSynchronization {
     private void handleAll(TransactionStatus transaction) {
         try {
             session.limit(null);
+            var level = calls.policy().isolation();
+            // For a transaction manager that validates the methods that join.
+            if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
             commit = Commit.register(
                 transactions.manager(), transaction, session, () -> calls.done(session, deliveries.get(0)));
             TransactionSynchronizationManager.registerSynchronization(this);
             for (int i = 0; i < deliveries.size(); i++) {
                 culprit = i;
-                if (taken.flags().get(i)) handle(i, transaction);
+                if (!taken.flags().get(i)) continue;
+                var leaveSpan = (isBatch() ? spans.get(i) : Span.NONE).enter();
+                try {
+                    handle(i, transaction);
+                } finally {
+                    leaveSpan.run();
+                }
             }
             culprit = NOBODY;
             if (isBatch()) enter(NOBODY);
@@ -146,7 +175,7 @@ final class Attempt implements TransactionSynchronization {
     private synchronized void enter(int index) {
         if (isAbandoned) throw new CancellationException();
         var key = index == NOBODY ? null : processor.running().add(taken.place(), calls, deliveries.get(index).message());
-        step = new Step(index, Time.now(), LentConnection.lend(transactions.dataSource()), key);
+        step = new Step(index, Time.now(), LentConnection.lend(transactions.dataSource(), session), key);
     }
 
     private void leave() {

@@ -37,7 +37,7 @@ final class Batches {
             return;
         }
         var startedAt = Time.now();
-        var result = processor.attempt(group, owner);
+        var result = processor.attemptBatch(group, owner);
         if (!result.hasFailed()) {
             size.afterBatch(group.size(), Time.since(startedAt));
             result.taken().forEach(it -> outcomes.add(it ? Outcome.PROCESSED : Outcome.NOT_TAKEN));

@@ -40,8 +40,12 @@ final class Database {
         return transactions;
     }
 
-    /** Returns the qualified name of one of the inbox's functions. */
-    String function(String name) {
+    boolean isSameInbox(Database other) {
+        return transactions.dataSource() == other.transactions.dataSource() && schema.equals(other.schema);
+    }
+
+    /** Returns the qualified name of one of the inbox's objects. */
+    String qualified(String name) {
         return '"' + schema.replace("\"", "\"\"") + "\"." + name;
     }
 
@@ -109,7 +113,7 @@ final class Database {
     /** Throws only if the server says that the inbox is missing, and not during an outage. */
     void checkInstalled() {
         try {
-            transaction(session -> jdbc.queryForList("SELECT FROM " + function("inbox_poll") + "('') LIMIT 0"));
+            transaction(session -> jdbc.queryForList("SELECT FROM " + qualified("inbox_poll") + "('') LIMIT 0"));
         } catch (RuntimeException error) {
             throwIfNotInstalled(error);
         }

@@ -10,12 +10,24 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
 import org.springframework.jdbc.CannotGetJdbcConnectionException;
 import org.springframework.transaction.CannotCreateTransactionException;
 
 /** Reads an error together with its causes, because ORMs and proxies wrap errors. */
 final class Errors {
+    private static final Set<String> OPTIMISTIC_LOCKS = Set.of(
+        "jakarta.persistence.OptimisticLockException",
+        "org.hibernate.StaleStateException",
+        "org.springframework.dao.OptimisticLockingFailureException");
+
     private Errors() {}
+
+    /** Compares names, because the classes may be missing. */
+    static boolean isOneOf(Throwable error, Set<String> classes) {
+        return Stream.<Class<?>>iterate(error.getClass(), Objects::nonNull, Class::getSuperclass)
+            .anyMatch(it -> classes.contains(it.getName()));
+    }
 
     /** Returns the error and its causes, the outermost first, and then what they have suppressed. */
     static List<Throwable> chain(Throwable error) {
@@ -41,6 +53,11 @@ final class Errors {
     static Optional<String> sqlstate(Throwable error) {
         return chain(error).stream().map(it -> it instanceof SQLException sql ? sql.getSQLState() : null)
             .filter(Objects::nonNull).findFirst();
+    }
+
+    /** For the inbox. A lost race for a {@code @Version} is a conflict, like a serialization failure. */
+    static Optional<String> sqlstateToRecord(Throwable error) {
+        return chain(error).stream().anyMatch(it -> isOneOf(it, OPTIMISTIC_LOCKS)) ? Optional.of("40001") : sqlstate(error);
     }
 
     static boolean hasSqlstate(Throwable error, String... sqlstates) {

@@ -5,12 +5,15 @@ import com.fasterxml.jackson.core.JsonToken;
 import java.io.IOException;
 import java.io.StringWriter;
 import java.io.UncheckedIOException;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.regex.Pattern;
 
 /** The headers of a message, which are a JSON object. */
 final class Headers {
     private static final JsonFactory JSON = new JsonFactory();
+    /** The limit is 1 MiB of jsonb's text, in which a character can take three bytes. */
+    private static final int SAFE_LENGTH = 1024 * 1024 / 3;
 
     /** JSON escapes. Group 1 has those that are valid, but could be mistaken for the start of an invalid one. */
     private static final Pattern ESCAPES = Pattern.compile(
@@ -31,15 +34,25 @@ final class Headers {
         return text.toString();
     }
 
-    /** Returns a string, a number or a boolean as text, and null for anything else. As in jsonb, the last one wins. */
-    static String find(String headers, String name) {
-        String found = null;
+    /** Returns the headers unchanged if they are no object, or if they might then exceed the inbox's limit. */
+    static String add(String headers, Map<String, String> more) {
+        var added = write(more);
+        if (headers == null) return added;
+        var text = headers.strip();
+        if (!text.startsWith("{") || text.length() + added.length() > SAFE_LENGTH) return headers;
+        var rest = text.substring(1).strip();
+        return added.substring(0, added.length() - 1) + (rest.startsWith("}") ? "" : ",") + rest;
+    }
+
+    /** Has a string, a number or a boolean as text, and null for anything else. As in jsonb, the last one wins. */
+    static Map<String, String> read(String headers) {
+        var found = new HashMap<String, String>();
+        if (headers == null) return found;
         try (var json = JSON.createParser(headers)) {
-            if (json.nextToken() != JsonToken.START_OBJECT) return null;
+            if (json.nextToken() != JsonToken.START_OBJECT) return found;
             while (json.nextToken() == JsonToken.FIELD_NAME) {
-                var isWanted = json.currentName().equals(name);
-                var value = json.nextToken();
-                if (isWanted) found = value.isScalarValue() ? json.getValueAsString() : null;
+                var name = json.currentName();
+                found.put(name, json.nextToken().isScalarValue() ? json.getValueAsString() : null);
                 json.skipChildren();
             }
         } catch (IOException error) {

@@ -7,20 +7,25 @@ import java.util.Objects;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.jdbc.DataSourceUnwrapper;
 import org.springframework.context.ApplicationEventPublisher;
 import org.springframework.context.ApplicationEventPublisherAware;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.transaction.annotation.Isolation;
 import org.springframework.util.Assert;
 
 /**
  * The starter's API. Inject this bean, and create a {@link Consumer}. A handler runs in a transaction of Spring's
  * transaction manager, so JdbcTemplate, JPA and {@code @Transactional} methods join it.
  */
-public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
+public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, DisposableBean {
     static final String SCHEMA_PROPERTY = "${inbox.schema:inbox}";
 
     /** The longest delay that the inbox accepts. PostgreSQL compares intervals with years of 360 days. */
@@ -52,9 +57,17 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
             return KafkaRecords.read(record, false);
         }
 
+        /**
+         * For a record whose id, context, type or position is elsewhere, such as in its payload. The identifier gets what
+         * {@link #ordered} returns. If it fails, the message becomes a dead letter, unless the cause is an I/O error.
+         */
+        public static Message of(ConsumerRecord<byte[], byte[]> record, Identifier identifier) {
+            return KafkaRecords.identify(record, Objects.requireNonNull(identifier, "identifier"));
+        }
+
         /** Returns null if the header is missing. */
         public String header(String name) {
-            return headers == null ? null : Headers.find(headers, name);
+            return Headers.read(headers).get(name);
         }
 
         /**
@@ -65,6 +78,13 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
         public <T> T parse(Parser<T> parser) {
             return Payloads.parse(payload, parser);
         }
+    }
+
+    /** The fields of a {@link Message} that deduplicate and order it. All but the id can be null. */
+    public record Identity(String id, String context, String type, Long position) {}
+
+    public interface Identifier {
+        Identity identify(Message message) throws Exception;
     }
 
     public interface Parser<T> {
@@ -103,10 +123,12 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
      *     serverless database sleep.
      * @param batchSize how many messages may share a transaction, by default 1. More are faster, but a message's failure
      *     then repeats the handlers before it.
+     * @param isolation the level of the handlers' transactions, by default the connection's own. A
+     *     {@code @Transactional} method that joins one cannot change it.
      */
     public record Policy(
             int maxAttempts, Duration backoff, Duration lease, Duration timeout, Duration shutdownTimeout,
-            Duration pollInterval, int batchSize) {
+            Duration pollInterval, int batchSize, Isolation isolation) {
         public static final Policy DEFAULT = new Policy(10, Duration.ofSeconds(10), Duration.ofSeconds(30));
 
         public Policy {
@@ -120,10 +142,11 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
             Assert.isTrue(isDelay(pollInterval) && !pollInterval.isZero(),
                 "the pollInterval must be more than 0, and at most 1,000 years");
             Assert.isTrue(batchSize >= 1 && batchSize <= Calls.MAX_MESSAGES, "the batchSize must be between 1 and 10,000");
+            Assert.notNull(isolation, "the isolation must not be null");
         }
 
         public Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
-            this(maxAttempts, backoff, lease, timeout, null, Duration.ofSeconds(1), 1);
+            this(maxAttempts, backoff, lease, timeout, null, Duration.ofSeconds(1), 1, Isolation.DEFAULT);
         }
 
         public Policy(int maxAttempts, Duration backoff, Duration lease) {
@@ -131,15 +154,19 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
         }
 
         public Policy withShutdownTimeout(Duration shutdownTimeout) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize);
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
         }
 
         public Policy withPollInterval(Duration pollInterval) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize);
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
         }
 
         public Policy withBatchSize(int batchSize) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize);
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
+        }
+
+        public Policy withIsolation(Isolation isolation) {
+            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
         }
 
         private static boolean isDelay(Duration time) {
@@ -176,6 +203,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
 
         public Transactions(DataSource dataSource, ListableBeanFactory beans) {
             runner = new TransactionRunner(TransactionManagers.find(dataSource, beans), dataSource);
+            IsolationWarnings.install(beans);
         }
 
         /** Always starts a new transaction, so that a caller's rollback cannot undo a recorded failure. */
@@ -186,7 +214,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
 
     private final Database database;
     private final RunningHandlers running = new RunningHandlers();
-    private final KafkaListeners listeners = new KafkaListeners();
+    private final Listeners listeners = new Listeners();
+    private final Telemetry telemetry = new Telemetry();
+    private final CallersTransaction caller;
     private final Workers workers;
 
     public Inbox(JdbcTemplate jdbc, Transactions transactions) {
@@ -196,7 +226,19 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
     @Autowired
     public Inbox(JdbcTemplate jdbc, Transactions transactions, @Value(SCHEMA_PROPERTY) String schema) {
         database = new Database(jdbc, transactions.runner, schema);
+        caller = new CallersTransaction(database);
         workers = new Workers(database);
+    }
+
+    /** Spring calls it for each Inbox that is a bean. */
+    @Autowired
+    void configure(@Value("${inbox.workers.enabled:true}") boolean hasWorkers, BeanFactory beans) {
+        workers.setEnabled(hasWorkers);
+        telemetry.use(beans);
+    }
+
+    Workers workers() {
+        return workers;
     }
 
     /** Installs or upgrades inbox.sql. It leaves a newer inbox as it is, so each instance can call it at its start. */
@@ -212,7 +254,15 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
         Objects.requireNonNull(name, "name");
         Objects.requireNonNull(policy, "policy");
         Objects.requireNonNull(handler, "handler");
-        return new Consumer(new Processor(new Calls(database, name, policy), handler, running));
+        var routing = DataSourceUnwrapper.unwrap(database.transactions().dataSource(), AbstractRoutingDataSource.class);
+        Assert.isTrue(routing == null || policy.timeout() == null, "with a timeout, a handler runs in another thread,"
+            + " where a routing DataSource may choose another database: remove the timeout, or use an Inbox for each database");
+        return new Consumer(new Processor(new Calls(database, name, policy), handler, running, telemetry));
+    }
+
+    private <T> T inOwnTransaction(Delivery delivery, Supplier<T> call) {
+        caller.checkNotBlocking();
+        return listeners.withoutSkipping(delivery, call);
     }
 
     /** A handler with its name and policy. All methods are thread-safe. */
@@ -227,8 +277,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
 
         /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
         public Outcome process(Message message) {
-            var delivery = Delivery.of(message);
-            var outcome = listeners.withoutSkipping(delivery, () -> processor.process(delivery, null));
+            var delivery = Delivery.of(message, telemetry);
+            var outcome = inOwnTransaction(delivery, () -> processor.process(delivery, null));
             tellWorkers(List.of(outcome));
             return outcome;
         }
@@ -238,9 +288,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
          * them share a transaction. Acknowledge all if this returns. If it throws, repeat all.
          */
         public List<Outcome> processBatch(List<Message> messages) {
-            var deliveries = messages.stream().map(Delivery::of).toList();
+            var deliveries = messages.stream().map(it -> Delivery.of(it, telemetry)).toList();
             if (deliveries.isEmpty()) return List.of();
-            var outcomes = listeners.withoutSkipping(deliveries.get(0), () -> batches.processAll(deliveries));
+            var outcomes = inOwnTransaction(deliveries.get(0), () -> batches.processAll(deliveries));
             tellWorkers(outcomes);
             return outcomes;
         }
@@ -253,17 +303,30 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
 
         /** Stores the message for {@link #work}. Acknowledge it if this returns. */
         public void put(Message message) {
-            var delivery = Delivery.of(message);
-            listeners.withoutSkipping(delivery, () -> {
+            var delivery = Delivery.of(message, telemetry);
+            inOwnTransaction(delivery, () -> {
                 processor.put(delivery);
                 return null;
             });
+            wakeWorkers();
+        }
+
+        /**
+         * Stores the message in the current transaction, which may be a handler's. Acknowledge it after that has
+         * committed. If this throws, also for an invalid message, the transaction cannot commit.
+         */
+        public void putInTransaction(Message message) {
+            var delivery = Delivery.of(message, telemetry);
+            caller.join(() -> processor.calls().putInTransaction(delivery), this::wakeWorkers);
+        }
+
+        private void wakeWorkers() {
             workers.named(processor.calls().consumer()).forEach(Worker::wake);
         }
 
         /**
          * Processes stored messages in so many threads while the application runs. Retries need this too. If the inbox
-         * is not installed, the application does not start.
+         * is not installed, or another handler works under this name, the application does not start.
          */
         public Consumer work(int concurrency) {
             Assert.isTrue(concurrency >= 1, "the concurrency must be at least 1");
@@ -281,6 +344,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
 
         /** Processes stored messages in this thread until none is due, for example in a test. */
         public void drain() {
+            caller.checkNotBlocking();
             workers.drain(processor);
         }
     }
@@ -331,5 +395,10 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware {
     @Override
     public boolean isRunning() {
         return workers.isRunning();
+    }
+
+    @Override
+    public void destroy() {
+        listeners.close();
     }
 }

@@ -6,13 +6,16 @@ import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnSingleCandidate;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.util.Assert;
 
-/** Creates the {@link Inbox} for the database of the application's JdbcTemplate. */
+/** Creates the {@link Inbox} for the database of the application's JdbcTemplate, which must be its primary one. */
 @AutoConfiguration(afterName = {
     "org.springframework.boot.autoconfigure.jdbc.JdbcTemplateAutoConfiguration", // Spring Boot 3
     "org.springframework.boot.jdbc.autoconfigure.JdbcTemplateAutoConfiguration"})
 @ConditionalOnSingleCandidate(JdbcTemplate.class)
+@Import({WorkersHealth.class, DurationBuckets.class})
 public class InboxAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean
@@ -21,8 +24,22 @@ public class InboxAutoConfiguration {
     }
 
     @Bean
+    @ConditionalOnMissingBean(value = Inbox.class, name = "inbox")
+    Inbox inbox(
+            JdbcTemplate jdbc, Inbox.Transactions transactions, @Value(Inbox.SCHEMA_PROPERTY) String schema,
+            ListableBeanFactory beans) {
+        return sequentialInbox(jdbc, transactions, schema, beans);
+    }
+
+    /** For an application that has given the name "inbox" to another bean. */
+    @Bean
     @ConditionalOnMissingBean
-    Inbox inbox(JdbcTemplate jdbc, Inbox.Transactions transactions, @Value(Inbox.SCHEMA_PROPERTY) String schema) {
+    Inbox sequentialInbox(
+            JdbcTemplate jdbc, Inbox.Transactions transactions, @Value(Inbox.SCHEMA_PROPERTY) String schema,
+            ListableBeanFactory beans) {
+        Assert.state(TransactionManagers.isPrimary(jdbc.getDataSource(), beans),
+            "the JdbcTemplate is not for the primary DataSource, where handlers would write outside the inbox's"
+            + " transaction: declare a @Primary JdbcTemplate for that one, or your own Inbox bean for the other");
         return new Inbox(jdbc, transactions, schema);
     }
 }

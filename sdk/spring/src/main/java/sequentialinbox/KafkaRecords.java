@@ -25,9 +25,27 @@ final class KafkaRecords {
         return new Message(headers.get(idHeader), context, bytes(record.value()), null, null, key, Headers.write(headers));
     }
 
+    /** Without an id, the inbox dead-letters the message. Its header has the error's classes, as its text may vary. */
+    static Message identify(ConsumerRecord<?, ?> record, Inbox.Identifier identifier) {
+        var m = read(record, true);
+        try {
+            var it = identifier.identify(m);
+            return new Message(it.id(), it.context(), m.payload(), it.type(), it.position(), m.key(), m.headers());
+        } catch (Exception | StackOverflowError error) {
+            if (Payloads.isOutage(error)) {
+                var reason = "cannot identify the record " + m.header("kafka_record");
+                if (Listeners.wouldKafkaSkip()) throw new Listeners.Stop(reason, error);
+                throw new IllegalStateException(reason, error);
+            }
+            var headers = Headers.read(m.headers());
+            headers.put("identity_error", Errors.describe(error));
+            return new Message(null, null, m.payload(), null, null, m.key(), Headers.write(headers));
+        }
+    }
+
     /** Spring's default factory delivers strings, whatever the listener's signature says. */
     private static byte[] bytes(Object field) {
         if (field == null || field instanceof byte[]) return (byte[]) field;
-        throw new KafkaListeners.Stop("the record has a " + field.getClass().getName() + " instead of bytes", null);
+        throw new Listeners.Stop("the record has a " + field.getClass().getName() + " instead of bytes", null);
     }
 }

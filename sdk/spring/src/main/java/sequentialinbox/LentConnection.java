@@ -15,25 +15,28 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 /**
  * The connection that a handler gets from JdbcTemplate and DataSourceUtils, until it is revoked. A thread that outlives
  * the handler could otherwise write after the rollback, and the pool's return to autocommit would commit that.
+ * It is also revoked when the handler itself ends the transaction, because no commit guard protects the next one.
  */
 final class LentConnection {
     private final DataSource dataSource;
+    private final Session session;
     private final ConnectionHolder owner;
     private final Connection lent;
     /** Each call holds the read lock. */
     private final ReadWriteLock calls = new ReentrantReadWriteLock();
     private volatile boolean isRevoked;
 
-    private LentConnection(DataSource dataSource, ConnectionHolder owner) {
+    private LentConnection(DataSource dataSource, Session session, ConnectionHolder owner) {
         this.dataSource = dataSource;
+        this.session = session;
         this.owner = owner;
         lent = (Connection) proxy(Connection.class, owner.getConnection());
     }
 
     /** Takes the place of the current transaction's connection, which its {@link Session} has got before. */
-    static LentConnection lend(DataSource dataSource) {
+    static LentConnection lend(DataSource dataSource, Session session) {
         var owner = (ConnectionHolder) TransactionSynchronizationManager.getResource(dataSource);
-        var connection = new LentConnection(dataSource, owner);
+        var connection = new LentConnection(dataSource, session, owner);
         connection.bind(connection.new Holder());
         return connection;
     }
@@ -78,6 +81,7 @@ final class LentConnection {
         } catch (InvocationTargetException error) {
             throw error.getCause();
         } finally {
+            if (!isRevoked && session.hasEnded()) refuseCalls();
             calls.readLock().unlock();
         }
     }

@@ -2,7 +2,6 @@ package sequentialinbox;
 
 import java.io.IOException;
 import java.sql.SQLException;
-import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.TimeoutException;
 import java.util.stream.Stream;
@@ -36,8 +35,7 @@ final class Payloads {
             throw decision;
         } catch (Exception error) {
             if (payload == null) return null;
-            var chain = Errors.chain(error);
-            if (chain.stream().anyMatch(Payloads::isBadContent) && chain.stream().noneMatch(Payloads::isOutage)) {
+            if (Errors.chain(error).stream().anyMatch(Payloads::isBadContent) && !isOutage(error)) {
                 throw new Inbox.Permanent("cannot parse the payload", error);
             }
             throw new IllegalStateException("the parser has failed", error);
@@ -45,13 +43,18 @@ final class Payloads {
     }
 
     private static boolean isBadContent(Throwable error) {
-        return Stream.<Class<?>>iterate(error.getClass(), Objects::nonNull, Class::getSuperclass)
-            .anyMatch(it -> BAD_CONTENT.contains(it.getName()));
+        return Errors.isOneOf(error, BAD_CONTENT) || (error instanceof IOException && isFromParser(error));
+    }
+
+    /** These report bad or truncated content with IOExceptions that a network could cause too, such as EOFException. */
+    private static boolean isFromParser(Throwable error) {
+        return Stream.of(error.getStackTrace()).limit(1).map(StackTraceElement::getClassName)
+            .anyMatch(it -> it.startsWith("com.google.gson.") || it.startsWith("org.apache.avro."));
     }
 
     /** A parser can wrap such an error in one of its own. */
-    private static boolean isOutage(Throwable error) {
-        return (error instanceof IOException && !isBadContent(error)) || error instanceof SQLException
-            || error instanceof TimeoutException || error instanceof InterruptedException;
+    static boolean isOutage(Throwable error) {
+        return Errors.chain(error).stream().anyMatch(it -> (it instanceof IOException && !isBadContent(it))
+            || it instanceof SQLException || it instanceof TimeoutException || it instanceof InterruptedException);
     }
 }

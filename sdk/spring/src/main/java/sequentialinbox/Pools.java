@@ -26,6 +26,11 @@ final class Pools {
         if (pool != null) pool.evictConnection(DataSourceUtils.getTargetConnection(connection));
     }
 
+    static boolean hasOneConnection(DataSource dataSource) {
+        var pool = hikari(dataSource);
+        return pool != null && pool.getMaximumPoolSize() == 1;
+    }
+
     private static HikariDataSource hikari(DataSource dataSource) {
         return HAS_HIKARI ? DataSourceUnwrapper.unwrap(dataSource, HikariDataSource.class) : null;
     }

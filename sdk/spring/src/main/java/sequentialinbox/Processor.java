@@ -1,9 +1,16 @@
 package sequentialinbox;
 
+import java.lang.reflect.Method;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
+import org.springframework.transaction.annotation.Isolation;
+import org.springframework.util.ClassUtils;
 import sequentialinbox.Inbox.Outcome;
 
 /** Makes sure that each delivery ends up processed or stored. It throws if the inbox could not be told. */
@@ -17,12 +24,15 @@ final class Processor {
     private final Calls calls;
     private final Inbox.Handler handler;
     private final RunningHandlers running;
+    private final Telemetry telemetry;
+    private final Set<Method> checkedMethods = ConcurrentHashMap.newKeySet();
     private volatile long shortDelaysEndAt = Long.MIN_VALUE;
 
-    Processor(Calls calls, Inbox.Handler handler, RunningHandlers running) {
+    Processor(Calls calls, Inbox.Handler handler, RunningHandlers running, Telemetry telemetry) {
         this.calls = calls;
         this.handler = handler;
         this.running = running;
+        this.telemetry = telemetry;
     }
 
     Calls calls() {
@@ -44,15 +54,30 @@ final class Processor {
 
     /** The owner is null outside of work. */
     Outcome process(Delivery delivery, Attempt.Owner owner) {
+        var span = telemetry.span(calls.consumer(), delivery);
+        Outcome outcome = null;
+        try {
+            outcome = process(delivery, span, owner);
+            return outcome;
+        } catch (RuntimeException | Error error) {
+            span.fail(error);
+            throw error;
+        } finally {
+            span.end(outcome);
+        }
+    }
+
+    private Outcome process(Delivery delivery, Span span, Attempt.Owner owner) {
         var couldWait = calls.database().wasSilentLately();
-        var result = attempt(List.of(delivery), owner);
+        var result = attempt(List.of(delivery), List.of(span), owner);
         // The take may have been waiting for another handler, which it now can: see Calls.allowWaiting.
         if (!couldWait && result.taken().isEmpty() && Errors.isSilence(result.error())) {
-            result = attempt(List.of(delivery), owner);
+            result = attempt(List.of(delivery), List.of(span), owner);
         }
         var isTaken = result.taken().contains(true);
         if (!result.hasFailed()) return isTaken ? Outcome.PROCESSED : Outcome.NOT_TAKEN;
         if (!(Errors.decision(result.error()).orElse(null) instanceof Inbox.Postpone request)) {
+            span.fail(result.error());
             return fail(delivery, result.error(), isTaken);
         }
         if (request.delay.compareTo(SHORTEST_DELAY) >= 0) return postpone(delivery, request.delay);
@@ -62,8 +87,25 @@ final class Processor {
     }
 
     /** Runs the deliveries in one transaction, and records nothing. */
-    Attempt.Result attempt(List<Delivery> deliveries, Attempt.Owner owner) {
-        var result = new Attempt(this, deliveries).run(owner);
+    Attempt.Result attemptBatch(List<Delivery> deliveries, Attempt.Owner owner) {
+        var spans = deliveries.stream().map(it -> telemetry.span(calls.consumer(), it)).toList();
+        Attempt.Result result = null;
+        try {
+            result = attempt(deliveries, spans, owner);
+            return result;
+        } finally {
+            for (int i = 0; i < spans.size(); i++) {
+                if (result == null || result.hasFailed()) {
+                    spans.get(i).endAsRepeated();
+                } else {
+                    spans.get(i).end(result.taken().get(i) ? Outcome.PROCESSED : Outcome.NOT_TAKEN);
+                }
+            }
+        }
+    }
+
+    private Attempt.Result attempt(List<Delivery> deliveries, List<Span> spans, Attempt.Owner owner) {
+        var result = new Attempt(this, deliveries, spans).run(owner);
         if (result.hasFailed()) {
             calls.database().leaveReadOnlyServer(result.error());
         } else if (result.error() != null) {
@@ -71,6 +113,18 @@ final class Processor {
                 calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
         }
         return result;
+    }
+
+    /** Warns once for each method that joins a handler's transaction, and does not get the level that it asks for. */
+    void checkIsolation(Method method, int level, Session session) {
+        try {
+            if (!checkedMethods.add(method) || session.isolation() == level) return;
+            var asked = Stream.of(Isolation.values()).filter(it -> it.value() == level).findAny().orElseThrow();
+            log.warn("{}: {} asks for the isolation level {}, but the handler's transaction has another: use"
+                + " Policy.withIsolation", calls.consumer(), ClassUtils.getQualifiedMethodName(method), asked);
+        } catch (SQLException aborted) {
+            checkedMethods.remove(method);
+        }
     }
 
     /** A put is idempotent, so it is repeated if the pool has handed out a bad connection (W29). */
@@ -107,7 +161,7 @@ final class Processor {
     private Outcome recordFailure(Delivery delivery, Throwable error) {
         var isPermanent = Errors.decision(error).orElse(null) instanceof Inbox.Permanent;
         // The SQLSTATE of a conflict would get even a permanent error retried.
-        var sqlstate = isPermanent ? null : Errors.sqlstate(error).orElse(null);
+        var sqlstate = isPermanent ? null : Errors.sqlstateToRecord(error).orElse(null);
         var maxAttempts = isPermanent ? 1 : calls.policy().maxAttempts();
         var report = Errors.report(error);
         try {

@@ -66,6 +66,16 @@ final class Session implements TransactionSynchronization {
         return driver.getTransactionState() == TransactionState.OPEN;
     }
 
+    /** After an SQL error, it has not ended yet, and a savepoint can still save it. */
+    boolean hasEnded() {
+        return driver.getTransactionState() == TransactionState.IDLE;
+    }
+
+    /** Costs a round trip. */
+    int isolation() throws SQLException {
+        return connection.getTransactionIsolation();
+    }
+
     /** Whether this error means that a deadline of this connection has passed. */
     boolean wasSilent(Throwable error) {
         return driver != null && Errors.isSilence(error) && driver.getQueryExecutor().isClosed();

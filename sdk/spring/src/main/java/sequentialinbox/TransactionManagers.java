@@ -43,6 +43,13 @@ final class TransactionManagers {
             .orElseGet(() -> create(dataSource, beans));
     }
 
+    /** Whether JPA and {@code @Transactional} methods use this data source by default, as far as the beans tell. */
+    static boolean isPrimary(DataSource dataSource, ListableBeanFactory beans) {
+        var primary = beans.getBeanProvider(DataSource.class).getIfUnique(
+            () -> dataSourceOf(beans.getBeanProvider(PlatformTransactionManager.class).getIfUnique()));
+        return primary == null || isSame(primary, dataSource);
+    }
+
     /** Returns the data source to which a transaction manager binds its connection. */
     static DataSource target(DataSource dataSource) {
         return dataSource instanceof TransactionAwareDataSourceProxy proxy ? proxy.getTargetDataSource() : dataSource;
@@ -55,13 +62,21 @@ final class TransactionManagers {
         }
     }
 
-    /** The managers of JDBC, JPA and Hibernate all have this property, but no interface for it. */
     private static boolean manages(Object manager, DataSource dataSource) {
-        var properties = new BeanWrapperImpl(manager);
-        return properties.isReadableProperty("dataSource")
-            && properties.getPropertyValue("dataSource") instanceof DataSource managed
-            && TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(managed))
-                == TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(dataSource));
+        var managed = dataSourceOf(manager);
+        return managed != null && isSame(managed, dataSource);
+    }
+
+    /** The managers of JDBC, JPA and Hibernate all have this property, but no interface for it. */
+    private static DataSource dataSourceOf(Object manager) {
+        var properties = manager == null ? null : new BeanWrapperImpl(manager);
+        return properties != null && properties.isReadableProperty("dataSource")
+            && properties.getPropertyValue("dataSource") instanceof DataSource managed ? managed : null;
+    }
+
+    private static boolean isSame(DataSource one, DataSource other) {
+        return TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(one))
+            == TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(other));
     }
 
     /** Beside a manager that we do not know, such as JTA's, a handler's writes could escape the transaction. */

@@ -60,6 +60,10 @@ final class Worker {
         return processor;
     }
 
+    String consumer() {
+        return calls.consumer();
+    }
+
     void start(Thread.UncaughtExceptionHandler whenBroken) {
         isWorking = true;
         var threads = new CustomizableThreadFactory("inbox-" + calls.consumer() + "-");

@@ -1,6 +1,9 @@
 package sequentialinbox;
 
 import java.util.List;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
@@ -9,14 +12,19 @@ import org.slf4j.LoggerFactory;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.LivenessState;
 import org.springframework.context.ApplicationEventPublisher;
+import org.springframework.util.Assert;
+import org.springframework.util.ReflectionUtils;
 
 /** Starts and stops the workers of all consumers with the application. */
 final class Workers {
     private static final Logger log = LoggerFactory.getLogger(Inbox.class);
+    /** An application can have several Inbox objects for one database. */
+    private static final Set<Workers> RUNNING = ConcurrentHashMap.newKeySet();
 
     private final Database database;
     private final List<Worker> all = new CopyOnWriteArrayList<>();
     private volatile ApplicationEventPublisher events = event -> {};
+    private volatile boolean isEnabled = true;
     private volatile boolean isRunning;
 
     Workers(Database database) {
@@ -27,24 +35,57 @@ final class Workers {
         this.events = events;
     }
 
+    void setEnabled(boolean isEnabled) {
+        this.isEnabled = isEnabled;
+    }
+
     synchronized void add(Processor processor, int concurrency) {
-        if (isRunning) database.checkInstalled();
+        checkOnlyHandler(processor);
+        var startsNow = isRunning && isEnabled;
+        if (startsNow) database.checkInstalled();
         var worker = new Worker(processor, concurrency);
         all.add(worker);
-        if (isRunning) worker.start(this::reportBroken);
+        if (startsNow) worker.start(this::reportBroken);
     }
 
     synchronized void start() {
         if (isRunning) return;
-        if (!all.isEmpty()) database.checkInstalled();
+        all.forEach(it -> checkOnlyHandler(it.processor()));
+        if (isEnabled && !all.isEmpty()) database.checkInstalled();
         isRunning = true;
+        RUNNING.add(this);
         all.replaceAll(Worker::successor);
-        all.forEach(it -> it.start(this::reportBroken));
+        started().forEach(it -> it.start(this::reportBroken));
+    }
+
+    /** Two handlers under one name would each poll the other's messages. */
+    private void checkOnlyHandler(Processor processor) {
+        var name = processor.calls().consumer();
+        var others = RUNNING.stream().filter(it -> it.database.isSameInbox(database));
+        var isOnly = Stream.concat(Stream.of(this), others).flatMap(it -> it.named(name))
+            .allMatch(it -> isSame(it.processor().handler(), processor.handler()));
+        Assert.state(isOnly, () -> "another handler already works for the consumer \"" + name + "\": give each its own"
+            + " name, or use one handler that dispatches by the message's type");
+    }
+
+    /** Each evaluation of a lambda makes a new object, which is the same handler if its fields are the same. */
+    private static boolean isSame(Inbox.Handler one, Inbox.Handler other) {
+        if (one.equals(other)) return true;
+        var type = one.getClass();
+        if (type != other.getClass() || type.getSuperclass() != Object.class) return false;
+        return Stream.of(type.getDeclaredFields()).allMatch(it -> it.trySetAccessible()
+            && Objects.equals(ReflectionUtils.getField(it, one), ReflectionUtils.getField(it, other)));
+    }
+
+    /** Those that should be alive. */
+    Stream<Worker> started() {
+        return isRunning && isEnabled ? all.stream() : Stream.empty();
     }
 
     void stop() {
         synchronized (this) {
             isRunning = false;
+            RUNNING.remove(this);
             all.forEach(Worker::stop);
         }
         log.info("stopping");
@@ -71,7 +112,7 @@ final class Workers {
 
     /** Those of every consumer with this name. */
     Stream<Worker> named(String consumer) {
-        return all.stream().filter(it -> it.processor().calls().consumer().equals(consumer));
+        return all.stream().filter(it -> it.consumer().equals(consumer));
     }
 
     /** A handler that postpones by 0 has asked for its message at once, so this waits for that one. */

@@ -31,8 +31,8 @@ class BatchTest extends WithApplication {
     }
 
     @Override
-    Class<?>[] beans() {
-        return new Class<?>[] {Listeners.class};
+    Object[] parts() {
+        return new Object[] {Listeners.class};
     }
 
     @Test

@@ -5,17 +5,25 @@ import static sequentialinbox.Inbox.Outcome.PROCESSED;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Primary;
+import org.springframework.core.env.Environment;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import sequentialinbox.Inbox;
 
 /** Data sources other than Spring Boot's pool. */
@@ -47,6 +55,80 @@ class DataSourceTest extends WithApplication {
         } finally {
             second.drop();
         }
+    }
+
+    @Test
+    void aRoutingDataSourceRefusesATimeout() {
+        var routing = new AbstractRoutingDataSource() {
+            @Override
+            protected Object determineCurrentLookupKey() {
+                return null;
+            }
+        };
+        routing.setDefaultTargetDataSource(database.dataSource());
+        routing.setTargetDataSources(Map.of());
+        routing.afterPropertiesSet();
+        var policy = new Inbox.Policy(3, Duration.ZERO, Duration.ofSeconds(30), Duration.ofSeconds(20));
+        for (var source : List.of(routing, new LazyConnectionDataSourceProxy(routing))) {
+            assertRefused("remove the timeout", () -> inboxOn(source).consumer("tenants", policy, message -> {}));
+        }
+    }
+
+    /** The only JdbcTemplate reads reports from a second DataSource. */
+    static class Reports {
+        @Bean
+        DataSource reports(Environment properties) {
+            return new DriverManagerDataSource(properties.getProperty("spring.datasource.url"),
+                properties.getProperty("spring.datasource.username"), properties.getProperty("spring.datasource.password"));
+        }
+
+        @Bean
+        JdbcTemplate reportsJdbc(@Qualifier("reports") DataSource reports) {
+            return new JdbcTemplate(reports);
+        }
+
+        @Bean
+        JdbcTransactionManager reportsManager(@Qualifier("reports") DataSource reports) {
+            return new JdbcTransactionManager(reports);
+        }
+    }
+
+    static class PrimarySource {
+        @Bean
+        @Primary
+        DataSource main(Environment properties) {
+            return new Reports().reports(properties);
+        }
+    }
+
+    static class PrimaryManager {
+        @Bean
+        DataSource main(Environment properties) {
+            return new Reports().reports(properties);
+        }
+
+        @Bean
+        @Primary
+        JdbcTransactionManager mainManager(@Qualifier("main") DataSource main) {
+            return new JdbcTransactionManager(main);
+        }
+    }
+
+    static class OwnInbox {
+        @Bean
+        Inbox reportsInbox(JdbcTemplate jdbc, Inbox.Transactions transactions) {
+            return new Inbox(jdbc, transactions, "mail");
+        }
+    }
+
+    @Test
+    void aJdbcTemplateOfASecondDatabaseIsRefusedUnlessItIsChosen() {
+        app.close();
+        for (var primary : List.of(PrimarySource.class, PrimaryManager.class)) {
+            assertRefused("not for the primary DataSource", () -> start(Reports.class, primary, "logging.level.root=off"));
+        }
+        start(Reports.class, PrimarySource.class, OwnInbox.class);
+        assertEquals(PROCESSED, inbox.consumer("reports", message -> {}).process(message("a")));
     }
 
     /** This data source resets nothing. */

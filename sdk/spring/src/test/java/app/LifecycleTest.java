@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Semaphore;
 import org.junit.jupiter.api.Test;
+import sequentialinbox.Inbox;
 
 class LifecycleTest extends WithApplication {
     /** Spring's own timeout is 100 ms here. After it, Spring would close the pool. */
@@ -38,5 +39,42 @@ class LifecycleTest extends WithApplication {
         assertTrue(consumer.isAlive());
         consumer.put(message("a"));
         handled.await();
+    }
+
+    @Test
+    void onlyOneHandlerWorksUnderAName() {
+        work(inbox, "orders", "placed");
+        work(inbox, "orders", "placed");
+        work(inbox, "invoices", "paid");
+        assertRefused("another handler already works", () -> work(inbox, "orders", "paid"));
+        assertRefused("another handler already works", () -> inbox.consumer("orders", message -> {}).work(1));
+
+        var transactions = app.getBean(Inbox.Transactions.class);
+        var second = new Inbox(jdbc, transactions, "mail");
+        assertRefused("another handler already works", () -> work(second, "orders", "paid"));
+        work(new Inbox(jdbc, transactions, "other"), "orders", "paid");
+        inbox.stop();
+        work(second, "orders", "paid");
+        second.start();
+        assertRefused("another handler already works", inbox::start);
+        second.stop();
+    }
+
+    private void work(Inbox owner, String name, String entry) {
+        owner.consumer(name, message -> book(entry)).work(1);
+    }
+
+    @Test
+    void aPropertyTurnsTheWorkersOff() {
+        app.close();
+        start("inbox.workers.enabled=false");
+        var consumer = inbox.consumer("off", message -> book(message.id())).work(1);
+        assertFalse(consumer.isAlive());
+        app.stop();
+        app.start();
+        assertFalse(consumer.isAlive());
+        consumer.put(message("a"));
+        consumer.drain();
+        assertEquals(List.of("a"), takeLedger());
     }
 }

@@ -33,8 +33,8 @@ import sequentialinbox.Inbox.Message;
 class ProcessTest extends WithApplication {
     /** JPA's transaction manager has no savepoints. */
     @Override
-    Class<?>[] beans() {
-        return new Class<?>[] {Jdbc.class};
+    Object[] parts() {
+        return new Object[] {Jdbc.class};
     }
 
     static class Jdbc {

@@ -2,6 +2,7 @@ package app;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -18,10 +19,14 @@ class SetupTest extends WithApplication {
     /** The POM that runs the tests sets these properties. */
     @Test
     void installsWithOrWithoutKafkaAndJpa() {
+        app.close();
+        start(Feature.ALL);
         var hasOptions = !Boolean.getBoolean("bare");
         assertEquals(System.getProperty("boot"), SpringBootVersion.getVersion());
         assertEquals(hasOptions, ClassUtils.isPresent("org.apache.kafka.clients.consumer.ConsumerRecord", null));
         assertEquals(hasOptions, ClassUtils.isPresent("jakarta.persistence.EntityManager", null));
+        assertEquals(hasOptions, app.containsBean("sequentialInboxHealthIndicator"));
+        assertSame(inbox, app.getBean("inbox"));
         assertEquals("extension".equals(System.getProperty("edition")),
             jdbc.queryForObject("SELECT count(*) = 1 FROM pg_extension WHERE extname = 'sequential_inbox'", Boolean.class));
         assertEquals(Inbox.Outcome.PROCESSED, inbox.consumer("first", message -> {}).process(message("a")));
@@ -38,22 +43,19 @@ class SetupTest extends WithApplication {
         assertRefuses("pollInterval", () -> AT_ONCE.withPollInterval(Duration.ZERO));
         assertRefuses("batchSize", () -> AT_ONCE.withBatchSize(0));
         assertRefuses("batchSize", () -> AT_ONCE.withBatchSize(10_001));
+        assertRefuses("isolation", () -> AT_ONCE.withIsolation(null));
         assertRefuses("concurrency", () -> inbox.consumer("idle", message -> {}).work(0));
     }
 
     @Test
     void aMissingInboxStopsTheWorkersAndTheStart() throws InterruptedException {
         var consumer = inbox.consumer("idle", message -> {}).work(1);
-        jdbc.execute("ALTER SCHEMA mail RENAME TO gone");
-        try {
-            await(() -> app.getBean(ApplicationAvailability.class).getLivenessState() == LivenessState.BROKEN);
-            assertFalse(consumer.isAlive());
-            inbox.stop();
-            var error = assertThrows(IllegalStateException.class, inbox::start);
-            assertTrue(error.getMessage().contains("the inbox is not installed in the schema \"mail\""), error::getMessage);
-        } finally {
-            jdbc.execute("ALTER SCHEMA gone RENAME TO mail");
-        }
+        setOutage(true);
+        await(() -> app.getBean(ApplicationAvailability.class).getLivenessState() == LivenessState.BROKEN);
+        assertFalse(consumer.isAlive());
+        inbox.stop();
+        var error = assertThrows(IllegalStateException.class, inbox::start);
+        assertTrue(error.getMessage().contains("the inbox is not installed in the schema \"mail\""), error::getMessage);
     }
 
     private static void assertRefuses(String option, Executable call) {

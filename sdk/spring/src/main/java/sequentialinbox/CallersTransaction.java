@@ -1,0 +1,57 @@
+package sequentialinbox;
+
+import org.postgresql.core.BaseConnection;
+import org.postgresql.core.TransactionState;
+import org.springframework.jdbc.core.ConnectionCallback;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.util.Assert;
+import org.springframework.util.ClassUtils;
+
+/** The transaction that is open when the application calls the inbox. */
+record CallersTransaction(Database database) {
+    private static final boolean IS_TEST =
+        ClassUtils.isPresent("org.springframework.test.context.TestContext", CallersTransaction.class.getClassLoader());
+    private static final String ADVICE = ": leave @Transactional off this test, or call only putInTransaction";
+
+    /** A failure makes it rollback-only, because its COMMIT would otherwise roll back and report success. */
+    void join(Runnable work, Runnable afterCommit) {
+        // In an AFTER_COMMIT listener, the manager would still find the transaction that has ended.
+        Assert.state(isOpen(), "putInTransaction needs an active transaction of the inbox's DataSource");
+        var mandatory = new DefaultTransactionDefinition(TransactionDefinition.PROPAGATION_MANDATORY);
+        new TransactionTemplate(database.transactions().manager(), mandatory).executeWithoutResult(status -> work.run());
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void afterCommit() {
+                afterCommit.run();
+            }
+        });
+    }
+
+    /**
+     * Throws if a new transaction would wait for the caller's, as after inbox_reset() or a declaration in a
+     * {@code @Transactional} test. PostgreSQL cannot see that deadlock. Only tests pay for this round trip.
+     */
+    void checkNotBlocking() {
+        if (!IS_TEST || !isOpen() || Attempt.current().isPresent()) return;
+        ConnectionCallback<Boolean> hasBegun =
+            it -> it.unwrap(BaseConnection.class).getTransactionState() == TransactionState.OPEN;
+        var isBlocking = database.jdbc().execute(hasBegun) && database.jdbc().queryForObject("""
+            SELECT EXISTS (
+                SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = to_regclass(?)
+                    AND mode IN ('ShareRowExclusiveLock', 'AccessExclusiveLock'))""",
+            Boolean.class, database.qualified("sequence_instance"));
+        Assert.state(!isBlocking, "this call needs a transaction of its own, but the caller's has locked the inbox" + ADVICE);
+        Assert.state(!Pools.hasOneConnection(database.transactions().dataSource()),
+            "this call needs a transaction of its own, but the caller's has the pool's only connection" + ADVICE);
+    }
+
+    private boolean isOpen() {
+        return TransactionSynchronizationManager.isSynchronizationActive()
+            && TransactionSynchronizationManager.isActualTransactionActive()
+            && TransactionSynchronizationManager.hasResource(database.transactions().dataSource());
+    }
+}

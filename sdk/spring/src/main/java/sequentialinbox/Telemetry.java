@@ -1,0 +1,123 @@
+package sequentialinbox;
+
+import io.micrometer.observation.Observation;
+import io.micrometer.observation.ObservationRegistry;
+import io.micrometer.observation.transport.ReceiverContext;
+import io.micrometer.tracing.Tracer;
+import io.micrometer.tracing.propagation.Propagator;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.function.Supplier;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.function.SingletonSupplier;
+import sequentialinbox.Inbox.Message;
+
+/** Observes attempts, and keeps traces in stored messages, if the application has the beans for that. */
+final class Telemetry {
+    /** The current span, as the headers that would propagate it. */
+    private record Current(String traceId, Map<String, String> headers) {}
+
+    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
+    private static final boolean HAS_TRACING =
+        ClassUtils.isPresent("io.micrometer.tracing.Tracer", Telemetry.class.getClassLoader());
+    /** The trace context of W3C and of B3. A propagator's other headers are baggage, which must not be stored. */
+    private static final List<String> TRACE_HEADERS = List.of(
+        "traceparent", "tracestate", "b3", "x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid", "x-b3-sampled", "x-b3-flags");
+
+    private volatile Supplier<ObservationRegistry> registry = () -> ObservationRegistry.NOOP;
+    private volatile Supplier<Supplier<Current>> tracer = () -> () -> null;
+
+    /** The beans are looked up at their first use, because they may depend on the inbox. */
+    void use(BeanFactory beans) {
+        registry = SingletonSupplier.of(
+            () -> beans.getBeanProvider(ObservationRegistry.class).getIfUnique(() -> ObservationRegistry.NOOP));
+        if (HAS_TRACING) tracer = SingletonSupplier.of(() -> Tracing.of(beans));
+    }
+
+    /** Adds the current trace context to headers that have none. Without an id, the headers identify the message. */
+    String headersToStore(Message message) {
+        return guarded(() -> {
+            var current = tracer.get().get();
+            if (current == null || message.id() == null || message.id().isEmpty()) return message.headers();
+            var hasTrace = Headers.read(message.headers()).keySet().stream().anyMatch(Telemetry::isTraceHeader);
+            return hasTrace ? message.headers() : Headers.add(message.headers(), current.headers);
+        }, message.headers());
+    }
+
+    /** Call it in the caller's thread, which has the parent. The span has not started yet. */
+    Span span(String consumer, Delivery delivery) {
+        return guarded(() -> {
+            if (registry.get().isNoop()) return Span.NONE;
+            var context = new ReceiverContext<Map<String, String>>((headers, name) -> headers.get(lower(name)));
+            context.setCarrier(carrier(delivery));
+            var id = delivery.message().id();
+            return new Span(Observation.createNotStarted(Span.NAME, () -> context, registry.get())
+                .contextualName("process " + consumer)
+                .lowCardinalityKeyValue("messaging.system", "sequential_inbox")
+                .lowCardinalityKeyValue("messaging.operation.name", "process")
+                .lowCardinalityKeyValue("messaging.operation.type", "process")
+                .lowCardinalityKeyValue("messaging.destination.name", consumer)
+                .highCardinalityKeyValue("messaging.message.id", id == null ? "" : id));
+        }, Span.NONE);
+    }
+
+    /** A consumer's span gets its parent only from headers. It is the current span, unless the message names another trace. */
+    private Map<String, String> carrier(Delivery delivery) {
+        var headers = new HashMap<String, String>();
+        guarded(() -> Headers.read(delivery.message().headers()).forEach((name, value) -> headers.put(lower(name), value)));
+        var current = delivery.isPolled() ? null : tracer.get().get();
+        if (current == null) return headers;
+        var named = TRACE_HEADERS.stream().map(headers::get).filter(it -> it != null).toList();
+        if (named.isEmpty() || named.stream().anyMatch(it -> it.contains(current.traceId))) {
+            TRACE_HEADERS.forEach(headers::remove);
+            current.headers.forEach((name, value) -> headers.put(lower(name), value));
+        }
+        return headers;
+    }
+
+    private static boolean isTraceHeader(String name) {
+        return TRACE_HEADERS.contains(lower(name));
+    }
+
+    private static String lower(String name) {
+        return name.toLowerCase(Locale.ROOT);
+    }
+
+    /** An error in telemetry must not affect a message. */
+    static <T> T guarded(Supplier<T> work, T otherwise) {
+        try {
+            return work.get();
+        } catch (RuntimeException | LinkageError error) {
+            log.debug("telemetry has failed with {}", Errors.describe(error));
+            return otherwise;
+        }
+    }
+
+    static void guarded(Runnable work) {
+        guarded(() -> {
+            work.run();
+            return null;
+        }, null);
+    }
+
+    /** A class of its own, because Micrometer Tracing is optional. */
+    private static final class Tracing {
+        static Supplier<Current> of(BeanFactory beans) {
+            var tracer = beans.getBeanProvider(Tracer.class).getIfUnique();
+            var propagator = beans.getBeanProvider(Propagator.class).getIfUnique();
+            return () -> {
+                var span = tracer == null || propagator == null ? null : tracer.currentSpan();
+                if (span == null) return null;
+                var headers = new HashMap<String, String>();
+                propagator.inject(span.context(), headers, Map::put);
+                headers.keySet().removeIf(it -> !isTraceHeader(it));
+                return headers.isEmpty() ? null : new Current(span.context().traceId(), headers);
+            };
+        }
+    }
+}

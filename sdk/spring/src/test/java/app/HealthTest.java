@@ -1,0 +1,48 @@
+package app;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+
+import java.time.Duration;
+import java.util.concurrent.CountDownLatch;
+import org.junit.jupiter.api.Test;
+import org.springframework.expression.spel.standard.SpelExpressionParser;
+import sequentialinbox.Inbox;
+
+class HealthTest extends WithDatabase {
+    private static final String EXPOSED = "management.endpoints.web.exposure.include=health";
+
+    @Test
+    void itIsDownWhileAllWorkersOfAConsumerAreStuck() throws InterruptedException {
+        start(Feature.HEALTH, EXPOSED);
+        var release = new CountDownLatch(1);
+        inbox.consumer("idle", message -> {}).work(1);
+        var policy = new Inbox.Policy(3, Duration.ZERO, Duration.ofMillis(200));
+        var consumer = inbox.consumer("stuck", policy, message -> release.await()).work(1);
+        assertEquals("UP {idle=UP, stuck=UP}", health());
+        consumer.put(message("a"));
+        await(() -> health().equals("DOWN {idle=UP, stuck=DOWN}"));
+        release.countDown();
+        await(() -> health().equals("UP {idle=UP, stuck=UP}"));
+    }
+
+    @Test
+    void itIsUpIfTheWorkersAreTurnedOff() {
+        start(Feature.HEALTH, EXPOSED, "inbox.workers.enabled=false");
+        inbox.consumer("idle", message -> {}).work(1);
+        assertEquals("UP {}", health());
+    }
+
+    @Test
+    void itCanBeTurnedOff() {
+        start("management.health.sequential-inbox.enabled=false");
+        assertFalse(app.containsBean("sequentialInboxHealthIndicator"));
+    }
+
+    /** The endpoint's classes depend on the version of Spring Boot. */
+    private String health() {
+        return new SpelExpressionParser()
+            .parseExpression("{healthForPath('sequentialInbox')}.![status.code + ' ' + details.toString()][0]")
+            .getValue(app.getBean("healthEndpoint"), String.class);
+    }
+}

@@ -1,0 +1,110 @@
+package app;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.locks.LockSupport;
+import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
+import org.apache.kafka.clients.consumer.MockConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.consumer.OffsetResetStrategy;
+import org.apache.kafka.common.TopicPartition;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.kafka.config.AbstractKafkaListenerContainerFactory;
+import org.springframework.kafka.core.ConsumerFactory;
+
+/**
+ * A bean that gives Spring's containers mocks of Kafka's consumer, on topics with one partition. examples/kafka/tests has
+ * the real broker.
+ */
+class MockKafka implements BeanPostProcessor {
+    private final Map<String, List<ConsumerRecord<Object, Object>>> topics = new ConcurrentHashMap<>();
+    private final Map<String, List<Long>> commits = new ConcurrentHashMap<>();
+
+    @Override
+    @SuppressWarnings("unchecked")
+    public Object postProcessAfterInitialization(Object bean, String name) {
+        var isDefault = name.equals("kafkaListenerContainerFactory");
+        var factory = isDefault ? ((AbstractKafkaListenerContainerFactory<?, ?, ?>) bean).getConsumerFactory() : bean;
+        if (factory instanceof ConsumerFactory<?, ?> consumers && consumers.getPostProcessors().isEmpty()) {
+            ((ConsumerFactory<Object, Object>) consumers).addPostProcessor(Reader::new);
+        }
+        return bean;
+    }
+
+    /** One poll gets all of them. Each text is a payload, and also the header "id". */
+    synchronized void send(String topic, Map<String, String> headers, String... texts) {
+        var records = topics.computeIfAbsent(topic, it -> new CopyOnWriteArrayList<>());
+        for (var text : texts) {
+            var record = new ConsumerRecord<Object, Object>(topic, 0, records.size(), new byte[0], text.getBytes(UTF_8));
+            record.headers().add("id", text.getBytes(UTF_8));
+            headers.forEach((name, value) -> record.headers().add(name, value.getBytes(UTF_8)));
+            records.add(record);
+        }
+    }
+
+    void send(String topic, String... texts) {
+        send(topic, Map.of(), texts);
+    }
+
+    List<Long> commits(String topic) {
+        return commits.computeIfAbsent(topic, it -> new CopyOnWriteArrayList<>());
+    }
+
+    void awaitCommit(String topic, long offset) throws InterruptedException {
+        WithDatabase.await(() -> commits(topic).contains(offset));
+    }
+
+    private synchronized List<ConsumerRecord<Object, Object>> read(String topic, long offset) {
+        return topics.getOrDefault(topic, List.of()).stream().skip(offset).toList();
+    }
+
+    @SuppressWarnings("deprecation") // Kafka 3 has no other constructor
+    private final class Reader extends MockConsumer<Object, Object> {
+        /** It is never polled, and thus never connects. */
+        private final Consumer<Object, Object> real;
+
+        Reader(Consumer<Object, Object> real) {
+            super(OffsetResetStrategy.EARLIEST);
+            this.real = real;
+        }
+
+        @Override
+        public synchronized void subscribe(Collection<String> names, ConsumerRebalanceListener listener) {
+            super.subscribe(names, listener);
+            var partitions = names.stream().map(it -> new TopicPartition(it, 0)).toList();
+            partitions.forEach(it -> updateBeginningOffsets(Map.of(it, 0L)));
+            schedulePollTask(() -> rebalance(partitions));
+        }
+
+        @Override
+        public synchronized ConsumerRecords<Object, Object> poll(Duration timeout) {
+            for (var partition : assignment()) read(partition.topic(), position(partition)).forEach(this::addRecord);
+            var records = super.poll(timeout);
+            if (records.isEmpty()) LockSupport.parkNanos(10_000_000);
+            return records;
+        }
+
+        /** Its polls are short, and another thread would starve while it waits for this object's lock. */
+        @Override
+        public void wakeup() {}
+
+        @Override
+        public synchronized void commitSync(Map<TopicPartition, OffsetAndMetadata> offsets, Duration timeout) {
+            offsets.forEach((partition, next) -> commits(partition.topic()).add(next.offset()));
+        }
+
+        @Override
+        public void close() {
+            real.close(Duration.ZERO);
+        }
+    }
+}

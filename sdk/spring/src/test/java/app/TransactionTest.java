@@ -1,0 +1,164 @@
+package app;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static sequentialinbox.Inbox.Outcome.PROCESSED;
+import static sequentialinbox.Inbox.Outcome.RETRY;
+
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.transaction.UnexpectedRollbackException;
+import org.springframework.transaction.annotation.Isolation;
+import org.springframework.transaction.annotation.Propagation;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/** How the inbox's transactions meet the application's. */
+class TransactionTest extends WithApplication {
+    static class Service {
+        @Transactional(isolation = Isolation.REPEATABLE_READ)
+        public void repeatably(Runnable work) {
+            work.run();
+        }
+
+        @Transactional(isolation = Isolation.READ_COMMITTED)
+        public void asUsual() {}
+
+        @Transactional(isolation = Isolation.SERIALIZABLE, propagation = Propagation.REQUIRES_NEW)
+        public void separately() {}
+    }
+
+    @Override
+    Object[] parts() {
+        return new Object[] {Service.class};
+    }
+
+    @Test
+    void aCallbackThatFailsAfterTheCommitIsLogged() {
+        var consumer = inbox.consumer("callbacks", AT_ONCE.withBatchSize(4), message -> {
+            book(message.id());
+            TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                @Override
+                public void afterCommit() {
+                    throw new ArithmeticException();
+                }
+            });
+        });
+        assertEquals(PROCESSED, consumer.process(message("a")));
+        assertEquals(Collections.nCopies(4, PROCESSED), consumer.processBatch(messages("b", "c", "d", "e")));
+        assertEquals(List.of("a", "b", "c", "d", "e"), takeLedger());
+        assertEquals(2, countLog("a callback after its commit failed with ArithmeticException"));
+    }
+
+    /** Libraries that manage transactions themselves do this. */
+    @Test
+    void noStatementRunsAfterTheHandlerHasEndedTheTransaction() {
+        var consumer = inbox.consumer("ending", AT_ONCE, message -> {
+            var connection = DataSourceUtils.getConnection(app.getBean(DataSource.class));
+            if (message.id().equals("by JDBC")) connection.rollback();
+            if (message.id().equals("by SQL")) jdbc.execute("ROLLBACK");
+            book(message.id());
+            connection.commit();
+        });
+        assertEquals(List.of(RETRY, RETRY), consumer.processBatch(messages("by JDBC", "by SQL")));
+        assertEquals(List.of(), takeLedger());
+    }
+
+    @Test
+    void withThePolicysIsolationLevelNoUpdateIsLost() throws InterruptedException {
+        jdbc.execute("CREATE TABLE account AS SELECT 10 AS balance");
+        var seen = new ArrayList<Integer>();
+        var consumer = inbox.consumer("strict", AT_ONCE.withIsolation(Isolation.REPEATABLE_READ), message ->
+            app.getBean(Service.class).repeatably(() -> {
+                seen.add(message.attempts());
+                var balance = jdbc.queryForObject("SELECT balance FROM account", Integer.class);
+                if (seen.size() == 1) database.jdbc().update("UPDATE account SET balance = balance - 1");
+                jdbc.update("UPDATE account SET balance = ?", balance - 1);
+            }));
+        assertEquals(RETRY, consumer.process(message("a")));
+        consumer.work(1);
+        await(() -> jdbc.queryForObject("SELECT balance = 8 FROM account", Boolean.class));
+        assertEquals(List.of(0, 0), seen);
+        assertEquals(0, countLog("isolation level"));
+    }
+
+    @Test
+    void theIsolationLevelAppliesToBatchesButNotToTheSession() {
+        var level = "SHOW transaction_isolation";
+        var consumer = inbox.consumer("batches", AT_ONCE.withBatchSize(4).withIsolation(Isolation.SERIALIZABLE),
+            message -> book(jdbc.queryForObject(level, String.class)));
+        consumer.processBatch(messages("a", "b", "c", "d"));
+        assertEquals(1, jdbc.queryForObject("SELECT count(DISTINCT xmin::text) FROM ledger", Integer.class));
+        assertEquals(Collections.nCopies(4, "serializable"), takeLedger());
+        assertEquals("read committed", jdbc.queryForObject(level, String.class));
+    }
+
+    @Test
+    void aMethodThatDoesNotGetItsIsolationLevelIsLoggedOnce() {
+        var service = app.getBean(Service.class);
+        service.repeatably(() -> {});
+        inbox.consumer("lax", message -> {
+            service.asUsual();
+            service.separately();
+            service.repeatably(() -> {});
+        }).processBatch(messages("a", "b"));
+        assertEquals(List.of("lax: app.TransactionTest$Service.repeatably asks for the isolation level REPEATABLE_READ, but"
+            + " the handler's transaction has another: use Policy.withIsolation"), log);
+    }
+
+    @Test
+    void aHandlerStoresAFollowUpAtomically() {
+        var next = inbox.consumer("follow-ups", message -> book(message.id()));
+        var consumer = inbox.consumer("first", AT_ONCE, message -> {
+            next.putInTransaction(message("after attempt " + message.attempts()));
+            if (message.attempts() == 0) throw new IOException("503");
+        });
+        consumer.process(message("a"));
+        consumer.drain();
+        next.drain();
+        assertEquals(List.of("after attempt 1"), takeLedger());
+    }
+
+    @Test
+    void putInTransactionSharesTheFateOfTheCaller() {
+        var consumer = inbox.consumer("joined", message -> book(message.id()));
+        var transactions = app.getBean(TransactionTemplate.class);
+        transactions.executeWithoutResult(status -> {
+            consumer.putInTransaction(message("rolled back"));
+            status.setRollbackOnly();
+        });
+        assertThrows(UnexpectedRollbackException.class, () -> transactions.executeWithoutResult(status -> {
+            consumer.putInTransaction(message("before an invalid one"));
+            assertThrows(DataAccessException.class, () -> consumer.putInTransaction(message("")));
+        }));
+        transactions.executeWithoutResult(status -> consumer.putInTransaction(message("committed")));
+        consumer.drain();
+        assertEquals(List.of("committed"), takeLedger());
+    }
+
+    @Test
+    void putInTransactionNeedsOne() {
+        var consumer = inbox.consumer("lonely", message -> {});
+        Runnable put = () -> assertRefused("needs an active transaction", () -> consumer.putInTransaction(message("a")));
+        put.run();
+        var isChecked = new ArrayList<Boolean>();
+        app.getBean(TransactionTemplate.class).executeWithoutResult(status ->
+            TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                /** Where AFTER_COMMIT listeners run. Spring only logs an error here. */
+                @Override
+                public void afterCompletion(int status) {
+                    put.run();
+                    isChecked.add(true);
+                }
+            }));
+        assertEquals(List.of(true), isChecked);
+    }
+}
