@@ -98,6 +98,8 @@ class TransactionTest extends WithApplication {
         consumer.processBatch(messages("a", "b", "c", "d"));
         assertEquals(1, jdbc.queryForObject("SELECT count(DISTINCT xmin::text) FROM ledger", Integer.class));
         assertEquals(Collections.nCopies(4, "serializable"), takeLedger());
+        for (int i = 0; i < 12; i++) consumer.process(message("m" + i)); // until the driver prepares it on the server
+        assertEquals(Collections.nCopies(12, "serializable"), takeLedger());
         assertEquals("read committed", jdbc.queryForObject(level, String.class));
     }
 
