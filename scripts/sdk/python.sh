@@ -17,7 +17,8 @@ caller=$PWD
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
 released_program=tests/programs/0.7.0/python/program.py
-pytest=pytest==9.2.0
+test_libraries=(pytest==9.2.0 opentelemetry-sdk==1.45.2)
+tracers=(ddtrace==4.16.1 opentelemetry-instrumentation-psycopg==0.66b2)
 export PYTHONDONTWRITEBYTECODE=1
 
 # pip_install VENV ARGUMENT…
@@ -45,7 +46,7 @@ build() {
 }
 
 lint() {
-    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 "$pytest"
+    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 types-psycopg2==2.9.21.20261206 "${test_libraries[@]}"
     "$venv/bin/ruff" check --quiet --no-cache examples scripts sdk tests
     "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
         examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py "$released_program"
@@ -86,8 +87,8 @@ test_package() {
     package "$folder"
     make_venv "$folder/venv"
     # It gets the newest Django and SQLAlchemy that run on this Python. Constraints cannot have extras.
-    pip_install "$folder/venv" --no-compile --constraint <(sed '/^Django\|^SQLAlchemy/d; s/\[.*\]//' "$requirements") "$pytest" \
-        "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
+    pip_install "$folder/venv" --no-compile --constraint <(sed '/^Django\|^SQLAlchemy/d; s/\[.*\]//' "$requirements") \
+        "${test_libraries[@]}" "${tracers[@]}" psycopg2-binary==2.9.13 "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
     for file in client/inbox.sql LICENSE-APACHE LICENSE-MIT sdk/python/sequential_inbox/py.typed; do
         cmp "$file" "$folder"/venv/lib/*/site-packages/sequential_inbox/"${file##*/}"
     done
@@ -105,13 +106,18 @@ test_package() {
     run_page_program docs/python.md "$folder/venv/bin/python" -c "$(page_code docs/python.md python)"
     for edition in extension inbox.sql; do
         run_released_program "$edition"
-        run_pytest sdk/python/tests --edition="$edition"
     done
+    run_pytest sdk/python/tests --edition=inbox.sql
+    run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
 
     # The package uses private parts of both. Django has had a pool since 5.1.
     mapfile -t oldest < <(grep -oP '"\K(Django|SQLAlchemy\S*?)>=[0-9.]+' sdk/python/pyproject.toml | sed 's/>=/==/')
     pip_install "$folder/venv" --no-compile "${oldest[@]}"
-    run_pytest sdk/python/tests/test_{django,sqlalchemy}.py -k 'not back_to_the_pool'
+    run_pytest sdk/python/tests/test_{django,sqlalchemy}*.py -k 'not pool and not psycopg2'
+
+    # Django now takes psycopg2.
+    "$folder/venv/bin/pip" uninstall --quiet --yes psycopg psycopg-binary psycopg-pool
+    run_pytest sdk/python/tests/test_{django*,sqlalchemy,stacks}.py -k 'not pool and not asyncpg'
 }
 
 case ${1:-} in

@@ -4,8 +4,20 @@ _rules.py, _batches.py and _work.py have the worker's rules, which docs/clients.
 _styles.py runs them with threads or with asyncio. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
 """
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from ._message import Message, Outcome, Permanent, Postpone
-from ._psycopg import AsyncConsumer, Consumer, install
 from ._signals import stop_on_signal
 
 __all__ = ["AsyncConsumer", "Consumer", "Message", "Outcome", "Permanent", "Postpone", "install", "stop_on_signal"]
+
+if TYPE_CHECKING:
+    from ._psycopg import AsyncConsumer, Consumer, install
+else:
+
+    def __getattr__(name: str) -> object:
+        """Only these need psycopg 3. Django and SQLAlchemy can have another driver."""
+        if name not in ("AsyncConsumer", "Consumer", "install"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module("._psycopg", __name__), name)

@@ -4,13 +4,14 @@ import logging
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from itertools import islice, takewhile
+from itertools import compress, islice, takewhile
 from typing import Any
 
 from ._calls import Arguments
 from ._errors import sqlstate
 from ._message import Outcome
 from ._rules import Delivery, Rules
+from ._telemetry import Attempt, with_trace
 from ._values import content
 
 SMALLEST = 4  # a smaller batch costs the server more than single calls
@@ -81,12 +82,15 @@ class Batches:
     async def run_together(self, group: list[Delivery]) -> list[Outcome]:
         consumer, start = self.consumer, time.monotonic()
         to_blame = group
+        attempts: dict[int, Attempt] = {}  # by the index in the group
         try:
-            async with consumer._transaction() as transaction:
+            async with consumer._transaction(isolation=consumer.isolation) as transaction:
                 taken = await consumer._call(transaction, "inbox_take_batch", arrays(group), consumer._patience(), LOCK_TIMEOUT)
-                for delivery in (it for it, is_taken in zip(group, taken, strict=True) if is_taken):
+                for index, delivery in compress(enumerate(group), taken):
                     to_blame = [delivery]
-                    await consumer._handle_in_time(transaction, delivery.message, in_batch=True)
+                    attempts[index] = consumer._attempt(delivery.message)
+                    with attempts[index].as_current():
+                        await consumer._handle_in_time(transaction, delivery.message, in_batch=True)
                     if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
                         raise RuntimeError("the handler has ended the transaction, or swallowed an SQL error")
                     to_blame = group
@@ -94,7 +98,12 @@ class Batches:
                     await consumer._done(transaction)
         except BaseException as error:
             if consumer._is_interruption(error):
+                for attempt in attempts.values():
+                    attempt.fail(error)
+                    attempt.end("error")
                 raise
+            for attempt in attempts.values():
+                attempt.end("repeated")
             if isinstance(error, SystemExit):
                 self.exit = error
             log.info("%s: a batch is rolled back after %s", consumer.name, sqlstate(error) or type(error).__name__)
@@ -103,7 +112,10 @@ class Batches:
             self.size.after_failed_batch()
             return []
         self.size.after_batch(len(group), time.monotonic() - start)
-        return ["processed" if it else "not_taken" for it in taken]
+        outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
+        for index, (delivery, outcome) in enumerate(zip(group, outcomes, strict=True)):
+            (attempts.get(index) or consumer._attempt(delivery.message)).end(outcome)
+        return outcomes
 
 
 def arrays(group: list[Delivery]) -> Arguments:
@@ -112,7 +124,7 @@ def arrays(group: list[Delivery]) -> Arguments:
     rows = [it.arguments for it in group]
     if not all(it.is_polled for it in group):
         names |= {"payload": "payloads", "payload_text": "payload_texts", "message_key": "message_keys", "headers": "headers"}
-        rows = [{**it.arguments, **content(it.message)} if it.is_polled else it.arguments for it in group]
+        rows = [{**it.arguments, **content(it.message)} if it.is_polled else with_trace(it.arguments) for it in group]
     columns = {plural: [it.get(name) for it in rows] for name, plural in names.items()}
     # Without its array, a NULL payload would be an omitted one, and not a tombstone.
     return {name: it for name, it in columns.items() if name in ("ids", "payloads") or it.count(None) < len(it)}

@@ -8,7 +8,7 @@ from typing import Any
 
 from ._deadline import Deadline
 from ._errors import READ_ONLY, is_outage, sqlstate
-from ._policy import Handler, Policy
+from ._policy import Handler, Isolation, Policy
 from ._transaction import Transaction
 
 Arguments = Mapping[str, object]
@@ -21,18 +21,24 @@ class Calls(Policy[Handler], ABC):
     """`seconds` is the deadline of a statement. By default, it must be answered promptly."""
 
     @abstractmethod
-    def _begin(self, deadline: Deadline) -> AbstractAsyncContextManager[Transaction]:
+    def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
         It has the deadline watch the connection, and does not put off the BEGIN until the first statement.
         """
 
+    @abstractmethod
+    async def _execute_within(self, within: object, sql: str, values: Arguments) -> None:
+        """Runs a statement on the caller's connection or session, after checking its type."""
+
     @asynccontextmanager
-    async def _transaction(self, deadline: Deadline | None = None) -> AsyncIterator[Transaction]:
+    async def _transaction(
+        self, deadline: Deadline | None = None, isolation: Isolation | None = None
+    ) -> AsyncIterator[Transaction]:
         """Raises the block's error, even if the rollback fails too, or swallows it as psycopg does with its Rollback."""
         failure = None
         try:
-            async with self._begin(deadline or Deadline(self.name)) as transaction:
+            async with self._begin(deadline or Deadline(self.name), isolation) as transaction:
                 try:
                     yield transaction
                 except BaseException as error:
@@ -83,5 +89,10 @@ class Calls(Policy[Handler], ABC):
 
     def _function(self, function: str, arguments: Arguments) -> str:
         schema = self.schema.replace('"', '""').replace("%", "%%")
-        placeholders = ", ".join(f'"{name}" => %({name})s' for name in arguments)
+        placeholders = ", ".join(f'"{name}" => {placeholder(name, it)}' for name, it in arguments.items())
         return f'"{schema}".{function}({placeholders})'
+
+
+def placeholder(name: str, value: object) -> str:
+    """psycopg2 sends a list of strings as text[]."""
+    return f"CAST(%({name})s AS jsonb[])" if name == "headers" and isinstance(value, list) else f"%({name})s"

@@ -1,4 +1,4 @@
-"""The public methods in both styles. An adapter derives its consumers from these classes, and adds _begin()."""
+"""The public methods in both styles. An adapter derives its consumers from these classes, and adds the SQL."""
 
 import inspect
 from collections.abc import Iterable
@@ -50,8 +50,8 @@ class AnyStyle(Rules[Handler]):
         if stored := outcomes.count("not_taken"):
             await self._backpressure.yield_to_workers(stored)
 
-    async def _put(self, message: Message) -> None:
-        await self._store(message)
+    async def _put(self, message: Message, within: object) -> None:
+        await self._store(message, within)
         for work in self._works.copy():
             work.wake.set()
 
@@ -81,9 +81,12 @@ class Blocking(AnyStyle[Handler]):
         """Does process() for each in turn, with up to `batch_size` in a transaction. If it raises, repeat all."""
         return finish(self._process_batch(messages))
 
-    def put(self, message: Message) -> None:
-        """Stores the message for work(), without waiting for a handler. Acknowledge it as after process()."""
-        finish(self._put(message))
+    def put(self, message: Message, *, within: object = None) -> None:
+        """Stores the message for work(), without waiting for a handler. Acknowledge it as after process().
+
+        With your connection or session as `within`, it runs one statement in your transaction, which you commit.
+        """
+        finish(self._put(message, within))
 
     def poll(self, max_messages: int) -> list[Message]:
         """Leases due messages for process(), one of each context. More can be due, even if it returns fewer."""
@@ -113,9 +116,12 @@ class Async(AnyStyle[Handler]):
         """Does process() for each in turn, with up to `batch_size` in a transaction. If it raises, repeat all."""
         return await self._process_batch(messages)
 
-    async def put(self, message: Message) -> None:
-        """Stores the message for work(), without waiting for a handler. Acknowledge it as after process()."""
-        await self._put(message)
+    async def put(self, message: Message, *, within: object = None) -> None:
+        """Stores the message for work(), without waiting for a handler. Acknowledge it as after process().
+
+        With your connection or session as `within`, it runs one statement in your transaction, which you commit.
+        """
+        await self._put(message, within)
 
     async def poll(self, max_messages: int) -> list[Message]:
         """Leases due messages for process(), one of each context. More can be due, even if it returns fewer."""

@@ -1,15 +1,17 @@
 """Reads errors, which ORMs and task groups wrap in others."""
 
+import logging
 from collections.abc import Iterator
-from traceback import format_exception, format_exception_only
+from traceback import format_exception, format_exception_only, format_tb
 
-from psycopg import InterfaceError, OperationalError
-
-from ._message import Permanent, Postpone
+from ._message import Message, Permanent, Postpone
 from ._values import readable
 
 READ_ONLY = "25006"
 OUTAGE = "08", "57P", "53300", "25P03", READ_ONLY  # prefixes of the SQLSTATEs of a lost or refused connection
+OUTAGE_CLASSES = {(driver, name) for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
+
+log = logging.getLogger("sequential_inbox")
 
 
 def causes(error: BaseException) -> Iterator[BaseException]:
@@ -30,7 +32,7 @@ def decision(error: BaseException) -> Permanent | Postpone | None:
 
 
 def sqlstate(error: BaseException) -> str | None:
-    states = (getattr(it, "sqlstate", None) for it in causes(error))
+    states = (getattr(it, name, None) for it in causes(error) for name in ("sqlstate", "pgcode"))
     return next((it for it in states if isinstance(it, str) and len(it) == 5 and it.isascii() and it.isalnum()), None)
 
 
@@ -40,7 +42,13 @@ def is_outage(error: BaseException) -> bool:
         return state.startswith(OUTAGE)
     if getattr(error, "connection_invalidated", False):  # by SQLAlchemy
         return True
-    return any(isinstance(it, OperationalError | InterfaceError | OSError) for it in causes(error))
+    return any(isinstance(it, OSError) or is_drivers_outage(type(it)) for it in causes(error))
+
+
+def is_drivers_outage(kind: type) -> bool:
+    """Compares names, because a driver need not be installed. psycopg2 reports some lost connections as DatabaseError."""
+    classes = [(it.__module__, it.__name__) for it in kind.__mro__]
+    return classes[0] == ("psycopg2", "DatabaseError") or not OUTAGE_CLASSES.isdisjoint(classes)
 
 
 def lacks_character(error: BaseException) -> bool:
@@ -51,3 +59,13 @@ def lacks_character(error: BaseException) -> bool:
 def describe(error: BaseException) -> str:
     """Returns the error's text, and then the traceback with its causes."""
     return readable("".join(format_exception_only(error) + format_exception(error)).rstrip())
+
+
+def kind_and_stack(error: BaseException) -> tuple[str, str]:
+    """Returns what the log may show. The error's text can quote the payload (W12)."""
+    return sqlstate(error) or type(error).__name__, "".join(format_tb(error.__traceback__)).rstrip()
+
+
+def log_callback(consumer: str, message: Message | None, error: BaseException) -> None:
+    whose = f" of message {message.id!r}" if message else ""
+    log.warning("%s: a callback%s has failed after the transaction with %s\n%s", consumer, whose, *kind_and_stack(error))

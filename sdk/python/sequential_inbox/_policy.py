@@ -4,12 +4,13 @@ import inspect
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
-from typing import Generic, TypeVar
+from typing import Generic, Literal, TypeVar, get_args
 
 from ._message import LONGEST
 from ._values import NOT_TEXT, wrong_type
 
 Handler = TypeVar("Handler", bound=Callable[..., object])
+Isolation = Literal["read committed", "repeatable read", "serializable"]
 
 MAX_MESSAGES = 10_000  # of a poll or a batch
 
@@ -26,6 +27,7 @@ class Policy(Generic[Handler]):
     shutdown_timeout: timedelta | None = None  # this long after the stop, work() cancels its handlers
     poll_interval: timedelta = timedelta(seconds=1)  # the longest wait between two polls
     batch_size: int = 1  # how many messages may share a transaction
+    isolation: Isolation | None = None  # of a handler's transaction; by default that of the connection
     schema: str = "inbox"
 
     def __post_init__(self) -> None:
@@ -40,6 +42,8 @@ class Policy(Generic[Handler]):
             check_duration("timeout", self.timeout, timedelta.resolution)
         if self.shutdown_timeout is not None:
             check_duration("shutdown_timeout", self.shutdown_timeout, timedelta(0))
+        if self.isolation not in (None, *get_args(Isolation)):
+            raise ValueError(f"isolation must be one of {get_args(Isolation)}, not {self.isolation!r}")
         if not callable(self.handle):
             raise wrong_type("handle", "a function", self.handle)
         if inspect.isgeneratorfunction(self.handle) or inspect.isasyncgenfunction(self.handle):

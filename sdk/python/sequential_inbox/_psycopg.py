@@ -3,20 +3,20 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
-from functools import cache
 from importlib.resources import files
-from typing import Any, NoReturn
+from typing import Any, Self
 
-from psycopg import AsyncConnection, Connection, InterfaceError, OperationalError
+from psycopg import AsyncConnection, Connection, OperationalError
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-from ._connections import Psycopg, cut, disconnect, is_in_transaction
 from ._consumers import Async, Blocking
 from ._deadline import Deadline
+from ._drivers.psycopg import Psycopg
 from ._message import Message
-from ._policy import check_name
-from ._transaction import REVOKED, Transaction
+from ._policy import Isolation, check_name
+from ._proxy import ConnectionProxy
+from ._transaction import Transaction
 from ._values import wrong_type
 
 
@@ -41,15 +41,22 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
             raise TypeError("an AsyncConnectionPool needs an AsyncConsumer")
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
-        with self.pool.connection() as db, deadline.watch(lambda: cut(db)), ExitStack() as transaction:
+    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut), ExitStack() as stack:
             try:
-                transaction.enter_context(db.transaction())
+                with driver.beginning_at(isolation):
+                    stack.enter_context(db.transaction())
             except OperationalError:
                 if can_drain(self.pool):
                     self.pool.drain()
                 raise
-            yield PsycopgTransaction(db, deadline)
+            async with PsycopgTransaction(driver, deadline) as transaction:
+                yield transaction
+
+    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+        if not isinstance(within, Connection):
+            raise wrong_type("within", "a Connection of psycopg", within)
+        within.execute(sql, values)
 
 
 @dataclass
@@ -62,16 +69,23 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
             raise TypeError("an AsyncConsumer needs an AsyncConnectionPool")
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
-        async with self.pool.connection() as db, AsyncExitStack() as transaction:
-            transaction.enter_context(deadline.watch(lambda: cut(db)))
+    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        async with self.pool.connection() as db, AsyncExitStack() as stack:
+            stack.enter_context(deadline.watch((driver := Psycopg(db)).cut))
             try:
-                await transaction.enter_async_context(db.transaction())
+                with driver.beginning_at(isolation):
+                    await stack.enter_async_context(db.transaction())
             except OperationalError:
                 if can_drain(self.pool):
                     await self.pool.drain()
                 raise
-            yield PsycopgTransaction(db, deadline)
+            async with PsycopgTransaction(driver, deadline) as transaction:
+                yield transaction
+
+    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+        if not isinstance(within, AsyncConnection):
+            raise wrong_type("within", "an AsyncConnection of psycopg", within)
+        await within.execute(sql, values)
 
 
 def can_drain(pool: object) -> bool:
@@ -94,21 +108,18 @@ def install(database: ConnectionPool[Any] | Connection[Any], schema: str = "inbo
         db.execute(script)
 
 
-@cache
-def revoked(connection_class: type) -> type:
-    """Returns a subclass that cannot reach the server: each statement, cancel() and close() begins by reading `pgconn`."""
-
-    def refuse(_: object) -> NoReturn:
-        raise InterfaceError(REVOKED)
-
-    members = {"__slots__": (), "pgconn": property(refuse), "__repr__": object.__repr__, "__del__": lambda _: None}
-    return type("RevokedConnection", (connection_class,), members)
-
-
 class PsycopgTransaction:
-    def __init__(self, db: Psycopg, deadline: Deadline) -> None:
-        self.db, self.deadline = db, deadline
-        self.alias: object | None = None
+    def __init__(self, driver: Psycopg, deadline: Deadline) -> None:
+        self.driver, self.db, self.deadline = driver, driver.db, deadline
+        self.proxy: ConnectionProxy | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        # If a handler has ended the transaction, the proxy has refused the end of its savepoints, which psycopg counts.
+        if kind and not self.db.closed and not self.driver.in_transaction():
+            await self.abort()
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
         if isinstance(self.db, Connection):
@@ -116,25 +127,17 @@ class PsycopgTransaction:
         return await (await self.db.cursor(row_factory=tuple_row).execute(sql, values)).fetchall()
 
     @asynccontextmanager
-    async def lend(self, in_batch: bool) -> AsyncIterator[tuple[object]]:
-        # The handler gets a second object with the class and the state of the connection. Unlike with a proxy, its
-        # cursors, savepoints and pipelines refer to that object too, so none of them leads around revoke().
-        self.alias = object.__new__(type(self.db))
-        self.alias.__dict__ = self.db.__dict__
+    async def lend(self, message: Message, in_batch: bool) -> AsyncIterator[tuple[object]]:
+        self.proxy = proxy = ConnectionProxy(self.driver)
         try:
-            yield (self.alias,)
+            yield (proxy,)
         finally:
-            self.revoke()
-
-    def revoke(self) -> None:
-        """A statement that has begun holds the connection's lock, so it ends before our next one."""
-        if self.alias is not None:
-            connection_class: type = type(self.db)
-            self.alias.__class__ = revoked(connection_class)
+            proxy._revoke()
 
     def is_intact(self) -> bool:
-        return is_in_transaction(self.db)
+        return self.driver.is_intact()
 
     async def abort(self) -> None:
-        self.revoke()
-        await disconnect(self.db)
+        if self.proxy:
+            self.proxy._revoke()
+        await self.driver.disconnect()

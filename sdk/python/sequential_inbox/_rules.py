@@ -7,22 +7,24 @@ import math
 import time
 from dataclasses import dataclass
 from datetime import timedelta
-from traceback import format_tb
-from typing import ClassVar
+from typing import Any, ClassVar
 from weakref import WeakValueDictionary
 
 from ._calls import Arguments, Calls
 from ._deadline import PROMPT_SECONDS
-from ._errors import decision, describe, lacks_character, sqlstate
+from ._errors import decision, describe, kind_and_stack, lacks_character, sqlstate
 from ._message import Message, Outcome, Permanent, Postpone
 from ._policy import Handler
 from ._running import Running
 from ._styles import Style
+from ._telemetry import Attempt, with_trace
 from ._transaction import Transaction
 from ._values import as_stored, content, envelope
 from ._worker import Cancelled, Worker, current_worker, working_as
 
-POLLED = 'id, context, payload, payload_text, type, "position", message_key, CAST(headers AS text), attempts, alone, message_id'
+# A text payload comes only as text: its bytes would add twice its size, in hexadecimal.
+POLLED = """id, context, nullif(payload, convert_to(payload_text, 'UTF8')), payload_text, type, "position", message_key,
+    CAST(headers AS text), attempts, alone, message_id"""
 INVALID_MESSAGE = "22", "42704"  # prefixes of the SQLSTATEs that no redelivery can fix
 SHORTEST_DELAY = timedelta(milliseconds=100)  # 0 would give the message back, and it would stay at the front (W9)
 
@@ -52,11 +54,25 @@ class Rules(Calls[Handler]):
         is_polled = self._polled.get(id(given)) is given
         return Delivery(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
 
+    def _attempt(self, message: Message) -> Attempt:
+        return Attempt(self.name, message, is_worker=self._worker() is not None)
+
     async def _deliver(self, delivery: Delivery) -> Outcome:
-        message, arguments = delivery.message, delivery.arguments
+        attempt = self._attempt(delivery.message)
+        try:
+            with attempt.as_current():
+                outcome = await self._take_and_handle(delivery.message, with_trace(delivery.arguments), attempt)
+        except BaseException as error:
+            attempt.fail(error)
+            attempt.end("error")
+            raise
+        attempt.end(outcome)
+        return outcome
+
+    async def _take_and_handle(self, message: Message, arguments: Arguments, attempt: Attempt) -> Outcome:
         is_taken = False
         try:
-            async with self._transaction() as transaction:
+            async with self._transaction(isolation=self.isolation) as transaction:
                 if is_taken := await self._call(transaction, "inbox_take", arguments, self._patience()):
                     await self._handle_in_time(transaction, message, in_batch=False)
                     await self._done(transaction)
@@ -64,8 +80,9 @@ class Rules(Calls[Handler]):
         except BaseException as error:
             if self._is_interruption(error):
                 raise
-            if isinstance(request := decision(error), Postpone):
-                return await self._postpone(arguments, max(request.delay, SHORTEST_DELAY))
+            if delay := requested_delay(error):
+                return await self._postpone(arguments, delay)
+            attempt.fail(error)
             # If the take itself has failed, no handler ran, and no attempt is used (W10).
             outcome = await (self._fail(arguments, error) if is_taken else self._postpone(arguments, timedelta(seconds=1)))
             self._log(message, error, outcome)
@@ -73,9 +90,12 @@ class Rules(Calls[Handler]):
                 raise
             return outcome
 
-    async def _store(self, given: Message) -> None:
+    async def _store(self, given: Message, within: object) -> None:
         message = as_stored(given)
-        arguments = envelope(message) | content(message)
+        arguments = with_trace(envelope(message) | content(message))
+        if within is not None:  # an error aborts the caller's transaction, so it is the caller's to handle
+            arguments = {"consumer": self.name, **arguments}
+            return await self._execute_within(within, f"SELECT {self._function('inbox_put', arguments)}", arguments)
         try:
             await self._insist("inbox_put", arguments, self._patience())
         except Exception as error:
@@ -88,10 +108,7 @@ class Rules(Calls[Handler]):
         arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
         async with self._transaction() as transaction:
             rows = await self._query(transaction, f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)}", arguments)
-        due = [
-            Message(id, context, payload, text, type, position, key, headers and json.loads(headers), *state)
-            for id, context, payload, text, type, position, key, headers, *state in rows
-        ]
+        due = [to_message(*it) for it in rows]
         self._polled.update({id(it): it for it in due})
         return due
 
@@ -111,13 +128,17 @@ class Rules(Calls[Handler]):
 
     async def _handle_as_job(self, transaction: Transaction, message: Message, in_batch: bool, worker: Worker) -> None:
         """Runs the handler in another thread or task, so that this one can abandon it (W22, W32)."""
-        errors = []  # a variable that still had the error would form a cycle with its traceback, and keep all its frames
+        # Whatever still had the error would form a cycle with its traceback, and keep the handler's variables alive.
+        errors: list[BaseException] = []
+        is_abandoned = False
 
         async def handle() -> None:
             try:
                 await self._handle(transaction, message, in_batch)
             except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
                 errors.append(error)
+                if is_abandoned:
+                    errors.clear()
 
         seconds = math.inf if self.timeout is None else self.timeout.total_seconds()
         with self._style.workers(1) as start:
@@ -126,6 +147,7 @@ class Rules(Calls[Handler]):
             await worker.join(self._style, job, seconds)
         finally:
             if is_abandoned := not job.done():
+                errors.clear()
                 try:
                     transaction.deadline.expect_answer()
                     await transaction.abort()
@@ -138,7 +160,7 @@ class Rules(Calls[Handler]):
 
     async def _handle(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
         with self._running.track(self.name, message, self.lease), working_as(None):
-            async with transaction.lend(in_batch) as arguments:
+            async with transaction.lend(message, in_batch) as arguments:
                 result = await self._style.call(self.handle, *arguments, message)
                 if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):  # W3
                     raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
@@ -183,8 +205,23 @@ class Rules(Calls[Handler]):
 
     def _log(self, message: Message, error: BaseException, result: str) -> None:
         """Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
-        kind, stack = sqlstate(error) or type(error).__name__, "".join(format_tb(error.__traceback__))
-        log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack.rstrip())
+        kind, stack = kind_and_stack(error)
+        log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack)
+
+
+def requested_delay(error: BaseException) -> timedelta | None:
+    request = decision(error)
+    return max(request.delay, SHORTEST_DELAY) if isinstance(request, Postpone) else None
+
+
+def to_message(
+    id: str, context: str, payload: Any, text: str | None, type: str, position: int, key: Any, headers: Any, *state: Any
+) -> Message:
+    """Takes a row of POLLED. psycopg2 returns bytea as a memoryview."""
+    payload, key = (None if it is None else bytes(it) for it in (payload, key))
+    if payload is None and text is not None:
+        payload = text.encode()
+    return Message(id, context, payload, text, type, position, key, headers and json.loads(headers), *state)
 
 
 def to_outcome(result: str, if_retry: Outcome) -> Outcome:

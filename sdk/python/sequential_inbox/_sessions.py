@@ -1,26 +1,30 @@
 """The transaction for SQLAlchemy. It works with the synchronous objects, which are also behind those for asyncio."""
 
-import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from copy import copy
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
-import psycopg
-from sqlalchemy import Connection, Engine, text
+from sqlalchemy import Connection, TextClause, text
 from sqlalchemy.exc import ResourceClosedError
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
-from ._connections import begin_now, cut, cut_asyncpg, disconnect, is_in_transaction
 from ._deadline import Deadline
-from ._transaction import REVOKED
+from ._drivers import Driver, driver_of
+from ._errors import log_callback
+from ._message import Message
+from ._policy import Isolation
+from ._transaction import ENDED, REVOKED
 
 T = TypeVar("T")
+NewSession = Callable[..., Session | AsyncSession]
 
-log = logging.getLogger("sequential_inbox")
+
+def to_statement(sql: str, values: Mapping[str, object]) -> TextClause:
+    return text(sql.replace(":", r"\:") % {name: f":{name}" for name in values})
 
 
 class Loan:
@@ -28,20 +32,26 @@ class Loan:
 
     def __init__(self, session: Session | AsyncSession, root: SessionTransaction | None, connection: Connection) -> None:
         assert root is not None
-        self.session, self.root = session, root
+        self.session, self.root, self.connection = session, root, connection
+        self.message: Message | None = None
         self.is_revoked = False
         self.statements: set[object] = set()  # those of the handler that are running
-        # The session and its ORM objects run all their SQL through these methods.
-        for name in "execute", "scalar", "exec_driver_sql":
-            setattr(connection, name, self.guard(partial(getattr(Connection, name), connection)))
         root.session.connection(bind_arguments={"bind": connection})  # it now uses this one for its engine
 
-    def guard(self, method: Callable[..., T]) -> Callable[..., T]:
+    def hand_over(self, message: Message, driver: Driver) -> None:
+        self.message = message
+        # The session and its ORM objects run all their SQL through these methods.
+        for name in "execute", "scalar", "exec_driver_sql":
+            setattr(self.connection, name, self.guard(partial(getattr(Connection, name), self.connection), driver))
+
+    def guard(self, method: Callable[..., T], driver: Driver) -> Callable[..., T]:
         def guarded(*arguments: object, **options: object) -> T:
             self.statements.add(statement := object())  # before the check, so that lend() either refuses it or sees it
             try:
                 if self.is_revoked:
                     raise ResourceClosedError(REVOKED)
+                if not driver.in_transaction():  # the Connection would begin another one, which the handler could commit
+                    raise ResourceClosedError(ENDED)
                 return method(*arguments, **options)
             finally:
                 self.statements.remove(statement)
@@ -50,27 +60,31 @@ class Loan:
 
 
 @asynccontextmanager
-async def open_session(engine: Engine | AsyncEngine, connection: Connection) -> AsyncIterator[Loan]:
+async def open_session(new_session: NewSession, connection: Connection) -> AsyncIterator[Loan]:
     """commit() raises if the transaction has ended, which the end of its block would accept in silence."""
-    if isinstance(engine, Engine):
-        with Session(engine, close_resets_only=False) as session, session.begin() as root:
+    session = new_session(close_resets_only=False)
+    if isinstance(session, Session):
+        with session, session.begin() as root:
             yield Loan(session, root, connection)
             root.commit()
     else:
-        async with AsyncSession(engine, close_resets_only=False) as async_session, async_session.begin() as async_root:
-            yield await greenlet_spawn(Loan, async_session, async_root.sync_transaction, connection)
+        async with session, session.begin() as async_root:
+            yield await greenlet_spawn(Loan, session, async_root.sync_transaction, connection)
             await async_root.commit()
 
 
 @asynccontextmanager
-async def begin(engine: Engine | AsyncEngine, connection: Connection, deadline: Deadline) -> AsyncIterator["OrmTransaction"]:
-    transaction = OrmTransaction(engine, connection, deadline)
+async def begin(
+    new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None
+) -> AsyncIterator["OrmTransaction"]:
+    transaction = OrmTransaction(new_session, connection, deadline)
     async with AsyncExitStack() as stack:
-        stack.push_async_exit(transaction.end_batch)
-        stack.enter_context(deadline.watch(transaction.cut))
-        transaction.loan = await stack.enter_async_context(open_session(engine, connection))
-        await transaction.begin_now()
+        stack.push_async_exit(transaction.end)
+        stack.enter_context(deadline.watch(transaction.driver.cut))
+        await transaction.begin_now(isolation)  # before the session's after_begin hooks, which may run statements
+        transaction.loan = await stack.enter_async_context(open_session(new_session, connection))
         yield transaction
+        vars(connection)["_commit_impl"] = transaction.commit
 
 
 class OrmTransaction:
@@ -78,37 +92,46 @@ class OrmTransaction:
 
     loan: Loan
 
-    def __init__(self, engine: Engine | AsyncEngine, connection: Connection, deadline: Deadline) -> None:
-        self.engine, self.connection, self.deadline = engine, connection, deadline
-        self.pooled = connection.connection
-        self.driver = cast(Any, self.pooled.driver_connection)
-        self.is_psycopg = isinstance(self.driver, psycopg.Connection | psycopg.AsyncConnection)
-        self.cut = partial(cut if self.is_psycopg else cut_asyncpg, self.driver)
-        self.batch: list[tuple[Loan, Connection, AsyncExitStack]] = []
-
-        def commit() -> None:
-            Connection._commit_impl(connection)
-            deadline.lift()  # the handler's after_commit hooks may take long
-
-        vars(connection)["_commit_impl"] = commit
+    def __init__(self, new_session: NewSession, connection: Connection, deadline: Deadline) -> None:
+        self.new_session, self.connection, self.deadline = new_session, connection, deadline
+        self.pooled: Any = connection.connection
+        self.is_asyncpg = connection.dialect.driver == "asyncpg"
+        db = self.pooled.dbapi_connection if self.is_asyncpg else self.pooled.driver_connection
+        self.driver = driver_of(connection.dialect.driver, db)
+        self.batch: list[tuple[Loan, AsyncExitStack]] = []
+        self.is_committed = False
 
     async def run(self, function: Callable[[], T]) -> T:
-        return await greenlet_spawn(function) if isinstance(self.engine, AsyncEngine) else function()
+        return await greenlet_spawn(function) if self.connection.dialect.is_async else function()
 
-    async def begin_now(self) -> None:
-        if self.is_psycopg:
-            await begin_now(self.driver)
-        elif not self.driver.is_in_transaction():
-            with suppress(Exception):  # as for psycopg
-                await self.pooled._start_transaction()
+    async def begin_now(self, isolation: Isolation | None) -> None:
+        if self.pooled.dbapi_connection.autocommit:
+            await self.run(self.suspend_autocommit)
+        if not self.driver.in_transaction():
+            await self.driver.begin(isolation)
+        elif isolation:  # a hook of the engine has run a statement
+            await self.run(lambda: self.pooled.cursor().execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}"))
+
+    def suspend_autocommit(self) -> None:
+        """It ends when the pool has the connection back. execution_options() would forget an autocommit of connect_args."""
+        db = self.pooled.dbapi_connection
+        name, off = ("isolation_level", None) if self.is_asyncpg else ("autocommit", False)
+        own = getattr(db, name)
+        setattr(db, name, off)
+        self.pooled._connection_record.finalize_callback.append(lambda it: setattr(it, name, own))
+
+    def commit(self) -> None:
+        Connection._commit_impl(self.connection)
+        self.is_committed = True
+        self.deadline.lift()  # the handler's after_commit hooks may take long
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
-        statement = text(sql.replace(":", r"\:") % {name: f":{name}" for name in values})
-        return await self.run(lambda: Connection.execute(self.connection, statement, values).all())
+        return await self.run(lambda: Connection.execute(self.connection, to_statement(sql, values), values).all())
 
     @asynccontextmanager
-    async def lend(self, in_batch: bool) -> AsyncIterator[tuple[object]]:
+    async def lend(self, message: Message, in_batch: bool) -> AsyncIterator[tuple[object]]:
         loan = await self.add_to_batch() if in_batch else self.loan
+        loan.hand_over(message, self.driver)
         try:
             yield (loan.session,)
             await self.flush(loan)
@@ -132,32 +155,37 @@ class OrmTransaction:
             await self.flush(self.loan)  # hooks of all sessions must not run after inbox_done()
         connection, stack = copy(self.connection), AsyncExitStack()
         connection._transaction = None
-        loan = await stack.enter_async_context(open_session(self.engine, connection))
-        self.batch.append((loan, connection, stack))
+        loan = await stack.enter_async_context(open_session(self.new_session, connection))
+        self.batch.append((loan, stack))
         return loan
 
     def revoke(self, loan: Loan) -> None:
         loan.is_revoked = True
         if self.batch:  # from now on, the end of that session only runs its hooks
-            vars(self.batch[-1][1]).update(_commit_impl=lambda: None, _rollback_impl=lambda: None)
+            vars(loan.connection).update(_commit_impl=lambda: None, _rollback_impl=lambda: None)
 
-    async def end_batch(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
-        """Lets each session end as the transaction has. If its hooks fail, those of the other messages still run."""
-        for loan, _, stack in self.batch:
+    async def end(self, kind: Any, error: BaseException | None, traceback: Any) -> bool:
+        """Lets each session of a batch end as the transaction has. It only logs the error of a hook after the commit."""
+        is_from_hook = self.is_committed and isinstance(error, Exception)
+        if error and is_from_hook:
+            log_callback(self.deadline.consumer, self.loan.message, error)
+        for loan, stack in self.batch:
             try:
-                if kind:  # the end of its block would only close a flushed session, without its after_rollback hooks
+                if self.is_committed:
+                    await stack.aclose()
+                else:  # the end of its block would only close a flushed session, without its after_rollback hooks
                     await self.run(loan.root.session.rollback)
-                await stack.__aexit__(kind, error, traceback)
+                    await stack.__aexit__(kind, error, traceback)
             except Exception as failure:
-                log.warning("the end of a session has failed with %s", type(failure).__name__)
+                log_callback(self.deadline.consumer, loan.message, failure)
+        return is_from_hook
 
     def is_intact(self) -> bool:
-        return is_in_transaction(self.driver) if self.is_psycopg else bool(self.driver.is_in_transaction())
+        return self.driver.is_intact()
 
     async def abort(self) -> None:
         self.revoke(self.batch[-1][0] if self.batch else self.loan)
         if not self.pooled.is_valid:  # the pool has it back
             return
-        if self.is_psycopg:  # asyncpg cancels when it is closed
-            await disconnect(self.driver)
+        await self.driver.disconnect()
         await self.run(self.connection.invalidate)

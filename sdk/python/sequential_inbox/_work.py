@@ -14,6 +14,7 @@ from ._errors import is_outage, sqlstate
 from ._gate import gate
 from ._leases import Leases, runs
 from ._message import Message, Outcome
+from ._names import DATABASE, Name, NameInUse, names
 from ._policy import MAX_MESSAGES
 from ._rules import Delivery, Rules
 from ._styles import Event, Job, Start, join
@@ -45,6 +46,7 @@ class Work:
         self.stopping = self.style.event()
         self.pause = 0.0  # the wait after the last poll, which is 0 if that had a result
         self.has_failed = False
+        self.has_name = False
 
     def is_alive(self) -> bool:
         return not self.has_failed and sum(it.overdue_at < time.monotonic() for it in self.workers.copy()) < self.concurrency
@@ -101,6 +103,7 @@ class Work:
             self.has_failed = True
             raise
         finally:
+            names.release(self.is_stopping)
             gate.leave(self)
             while self.workers:
                 await self.sleep(math.inf)
@@ -135,12 +138,23 @@ class Work:
         """Returns None after a failure."""
         size = self.size.messages()
         try:
+            if not self.has_name:
+                await self.hold_name()
             return [self.consumer._prepare(it) for it in await self.consumer._poll(min(idle * size, MAX_MESSAGES), size)]
+        except NameInUse:
+            raise
         except Exception as error:
             if sqlstate(error) in NOT_INSTALLED:
                 raise RuntimeError(f"the inbox is not installed in the schema {self.consumer.schema!r}") from error
             log.warning("%s: cannot poll: %r", self.consumer.name, error)
             return None
+
+    async def hold_name(self) -> None:
+        consumer = self.consumer
+        async with consumer._transaction() as transaction:
+            [[database]] = await consumer._query(transaction, DATABASE, {})
+        names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), consumer.handle)
+        self.has_name = True
 
     async def run_suspect(self, start: Start, due: list[Delivery]) -> None:
         """Opens the gate when the suspect ends, or hangs. A poll that hangs must not use up the suspect's whole lease."""

@@ -3,20 +3,25 @@
 import logging
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
-from functools import partial
-from typing import Any, NamedTuple
+from functools import cache, partial
+from typing import Any, NamedTuple, cast
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.utils.connection import ConnectionProxy
 
 from . import _message
-from ._connections import begin_now, cut, disconnect, is_in_transaction
 from ._consumers import Blocking
 from ._deadline import Deadline
+from ._drivers import Driver, driver_of
+from ._errors import log_callback
+from ._policy import Isolation
 from ._running import Running
-from ._transaction import Transaction
+from ._styles import Event
+from ._transaction import ENDED, Transaction
+from ._values import wrong_type
 
 __all__ = ["Consumer", "Message", "drain", "process"]
 
@@ -27,25 +32,46 @@ _log = logging.getLogger("sequential_inbox")
 class Consumer(Blocking[Callable[[_message.Message], object]]):
     """Consumer(name, handle, …) takes a sequential_inbox.Message, and has the methods of sequential_inbox.Consumer."""
 
-    def put(self, message: _message.Message) -> None:
-        """Stores the message for work(). It commits at once, on a second connection if you are in an atomic block."""
-        with _outside_atomic():
-            super().put(message)
+    def put(self, message: _message.Message, *, within: object = None) -> None:
+        """Stores the message for work(). With django.db.connection as `within`, it joins your atomic block.
+
+        Otherwise it commits at once, on a second connection if you are in an atomic block.
+        """
+        with _outside_atomic() if within is None else nullcontext():
+            super().put(message, within=within)
+
+    def work(self, concurrency: int = 4, stop: Event | None = None) -> None:
+        if _in_test_case():
+            raise RuntimeError(
+                "workers cannot see the transaction of a TestCase: pass each message of poll() to process(), "
+                "or use a TransactionTestCase"
+            )
+        super().work(concurrency, stop)
+
+    async def _execute_within(self, within: Any, sql: str, values: Mapping[str, Any]) -> None:
+        if not isinstance(within, BaseDatabaseWrapper | ConnectionProxy):
+            raise wrong_type("within", "django.db.connection", within)
+        if within.alias != DEFAULT_DB_ALIAS:
+            raise ValueError(f"within must be the default database, which the workers poll, not {within.alias!r}")
+        with within.cursor() as cursor:
+            cursor.execute(sql, values)
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
+    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         db = connections[DEFAULT_DB_ALIAS]
         try:
             db.ensure_connection()
             if (is_outermost := not db.in_atomic_block) and not db.get_autocommit():
                 raise RuntimeError("the consumer needs Django's autocommit mode, or atomic() would commit nothing")
-            with _as_a_request(), deadline.watch(lambda: cut(db.connection)), ExitStack() as atomic:
+            with _as_a_request(), deadline.watch(lambda: _driver(db).cut()), ExitStack() as atomic:
                 # Without durable, an outer transaction would turn this into a savepoint that commits nothing.
                 atomic.enter_context(transaction.atomic(durable=True))
-                if is_outermost:  # in a TestCase, captureOnCommitCallbacks() would show it
+                if is_outermost:  # otherwise, this is a savepoint in a TestCase
                     transaction.on_commit(deadline.lift)  # the handler's callbacks may take long
-                await begin_now(db.connection)
-                yield _DjangoTransaction(atomic, deadline)
+                    await _driver(db).begin(isolation)
+                elif isolation:
+                    _warn_once(f"{self.name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
+                yield _DjangoTransaction(atomic, deadline, is_outermost)
         finally:
             # Django replaces a dead connection, and returns one to its pool, only at the end of a request.
             if not db.in_atomic_block and db.connection and (db.connection.closed or getattr(db, "pool", None)):
@@ -53,9 +79,10 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
 
 
 class _DjangoTransaction:
-    def __init__(self, atomic: ExitStack, deadline: Deadline) -> None:
-        self.atomic, self.deadline = atomic, deadline
+    def __init__(self, atomic: ExitStack, deadline: Deadline, is_outermost: bool) -> None:
+        self.atomic, self.deadline, self.is_outermost = atomic, deadline, is_outermost
         self.db = connections[DEFAULT_DB_ALIAS]
+        self.driver = _driver(self.db)
         self.thread = threading.current_thread()
 
     async def query(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
@@ -64,13 +91,31 @@ class _DjangoTransaction:
             return list(cursor)
 
     @asynccontextmanager
-    async def lend(self, in_batch: bool) -> AsyncIterator[tuple[()]]:
+    async def lend(self, message: _message.Message, in_batch: bool) -> AsyncIterator[tuple[()]]:
         earlier = len(self.db.run_on_commit)
-        with _as_a_request() if threading.current_thread() is self.thread else self.share_connection():
-            yield ()
-        if in_batch and (callbacks := self.db.run_on_commit[earlier:]):
+        self.db.execute_wrappers.insert(0, self.guard)  # execute_wrapper() would remove the last one, whoever has added it
+        try:
+            with _as_a_request() if threading.current_thread() is self.thread else self.share_connection():
+                yield ()
+        finally:
+            self.db.execute_wrappers.remove(self.guard)
+        # In a TestCase, captureOnCommitCallbacks() must get the handler's own callbacks.
+        if self.is_outermost and (callbacks := self.db.run_on_commit[earlier:]):
             del self.db.run_on_commit[earlier:]
-            self.db.on_commit(partial(_run_callbacks, callbacks))
+            self.db.on_commit(partial(self.run_callbacks, message, callbacks))
+
+    def guard(self, execute: Callable[..., object], *arguments: object) -> object:
+        if not self.driver.in_transaction():
+            raise transaction.TransactionManagementError(ENDED)
+        return execute(*arguments)
+
+    def run_callbacks(self, message: _message.Message, callbacks: Sequence[Any]) -> None:
+        """Runs those of one handler. Django would raise their error, and drop those of the other messages of a batch."""
+        try:
+            for _, callback, is_robust in callbacks:
+                self.db.on_commit(callback, is_robust)  # after the commit, this runs it at once
+        except Exception as error:
+            log_callback(self.deadline.consumer, message, error)
 
     @contextmanager
     def share_connection(self) -> Iterator[None]:
@@ -85,26 +130,28 @@ class _DjangoTransaction:
             connections.close_all()
 
     def is_intact(self) -> bool:
-        return not self.db.needs_rollback and is_in_transaction(self.db.connection)
+        return not self.db.needs_rollback and self.driver.is_intact()
 
     async def abort(self) -> None:
         # The old connection stays in its atomic block for ever, where Django does not reconnect. This thread gets another.
         self.atomic.pop_all()
         del connections[DEFAULT_DB_ALIAS]
         if self.db.connection:
-            await disconnect(self.db.connection)
+            await self.driver.disconnect()
         self.db.close()
 
 
-def _run_callbacks(callbacks: Sequence[Any]) -> None:
-    """Runs those of one handler. Django would drop all that follow an error, also those of the other messages."""
-    for _, callback, is_robust in callbacks:
-        try:
-            callback()
-        except Exception as error:
-            _log.warning("an on_commit callback has failed with %s", type(error).__name__)
-            if not is_robust:
-                return
+def _driver(db: Any) -> Driver:
+    return driver_of(db.Database.__name__, db.connection)
+
+
+@cache
+def _warn_once(text: str) -> None:
+    _log.warning("%s", text)
+
+
+def _in_test_case() -> bool:
+    return any(getattr(it, "_from_testcase", False) for it in connections[DEFAULT_DB_ALIAS].atomic_blocks)
 
 
 @contextmanager
@@ -130,13 +177,22 @@ def _as_a_request() -> Iterator[None]:
         clean_up()
 
 
+def _outside_atomic() -> AbstractContextManager[object]:
+    if _in_test_case():
+        # A second connection would commit, and wait for the test's locks. This block is one that durable=True accepts.
+        block: Any = transaction.atomic()
+        block._from_testcase = True
+        return cast(AbstractContextManager[object], block)
+    return _second_connection() if connections[DEFAULT_DB_ALIAS].in_atomic_block else nullcontext()
+
+
 @contextmanager
-def _outside_atomic() -> Iterator[None]:
-    outer = connections[DEFAULT_DB_ALIAS]
-    if all(getattr(it, "_from_testcase", False) for it in outer.atomic_blocks):  # a TestCase must be able to roll it back
-        yield
-        return
-    connections[DEFAULT_DB_ALIAS] = connections.create_connection(DEFAULT_DB_ALIAS)
+def _second_connection() -> Iterator[None]:
+    """It is not from Django's pool: if each of the pool's connections waited for a second one, none would get it."""
+    outer, inner = connections[DEFAULT_DB_ALIAS], connections.create_connection(DEFAULT_DB_ALIAS)
+    inner.settings_dict = {**inner.settings_dict, "OPTIONS": dict(inner.settings_dict["OPTIONS"])}
+    inner.settings_dict["OPTIONS"].pop("pool", None)
+    connections[DEFAULT_DB_ALIAS] = inner
     try:
         yield
     finally:

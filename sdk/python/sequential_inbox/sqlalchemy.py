@@ -1,74 +1,108 @@
-"""The consumers for SQLAlchemy, with psycopg or asyncpg. The handler gets a session and the message."""
+"""The consumers for SQLAlchemy, with psycopg, psycopg2 or asyncpg. The handler gets a session and the message."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import NamedTuple
+from functools import partial
+from typing import Any, Generic, NamedTuple
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Engine
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
-from sqlalchemy.orm import Session
+from sqlalchemy import Connection, Engine
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session, async_sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from typing_extensions import TypeVar  # SQLAlchemy needs it too
 
 from . import _message
 from ._consumers import Async, Blocking
 from ._deadline import Deadline
+from ._policy import Isolation
 from ._running import Running
-from ._sessions import begin
+from ._sessions import NewSession, begin, to_statement
 from ._transaction import Transaction
 from ._values import wrong_type
 
 __all__ = ["AsyncConsumer", "Consumer", "Message", "drain", "process"]
 
+_Source = TypeVar("_Source")
+_Sync = TypeVar("_Sync", bound=Engine | sessionmaker[Any], default=Engine)
+_Async = TypeVar("_Async", bound=AsyncEngine | async_sessionmaker[Any], default=AsyncEngine)
 
-# The fields of a dataclass begin with those of its last base, so these two make `engine` the first argument.
+
+# The fields of a dataclass begin with those of its last base, so this makes `engine` the first argument.
 @dataclass
-class _WithEngine:
-    engine: Engine
+class _WithEngine(Generic[_Source]):
+    engine: _Source
 
 
 @dataclass
-class _WithAsyncEngine:
-    engine: AsyncEngine
-
-
-@dataclass
-class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEngine):
-    """Consumer(engine, name, handle, …) takes a sequential_inbox.Message, and works like sequential_inbox.Consumer."""
+class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEngine[_Sync]):
+    """Consumer(engine, name, handle, …) works like sequential_inbox.Consumer. `engine` can also be a sessionmaker."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        _check_engine(self.engine, Engine)
+        _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
-        with self.engine.connect() as connection:
-            async with begin(self.engine, connection, deadline) as transaction:
+    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        engine, new_session = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
+        with engine.connect() as connection:
+            async with begin(new_session, connection, deadline, isolation) as transaction:
                 yield transaction
+
+    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+        if not isinstance(within, Session | scoped_session | Connection):
+            raise wrong_type("within", "a Session or a Connection of SQLAlchemy", within)
+        within.execute(to_statement(sql, values), values)
 
 
 @dataclass
-class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[object]]], _WithAsyncEngine):
-    """AsyncConsumer(engine, name, handle, …) is a Consumer for asyncio."""
+class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[object]]], _WithEngine[_Async]):
+    """AsyncConsumer(engine, name, handle, …) is a Consumer for asyncio. `engine` can also be an async_sessionmaker."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        _check_engine(self.engine, AsyncEngine)
+        _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline) -> AsyncIterator[Transaction]:
-        async with self.engine.connect() as connection:
-            assert connection.sync_connection is not None
-            async with begin(self.engine, connection.sync_connection, deadline) as transaction:
-                yield transaction
+    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        engine, new_session = _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
+        async with engine.connect() as it, begin(new_session, it.sync_connection, deadline, isolation) as transaction:
+            yield transaction
+
+    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+        if not isinstance(within, AsyncSession | async_scoped_session | AsyncConnection):
+            raise wrong_type("within", "an AsyncSession or an AsyncConnection of SQLAlchemy", within)
+        await within.execute(to_statement(sql, values), values)
 
 
-def _check_engine(engine: Engine | AsyncEngine, expected: type[Engine | AsyncEngine]) -> None:
-    if not isinstance(engine, expected):
-        raise wrong_type("engine", f"an {expected.__name__}", engine)
-    if engine.driver not in ("psycopg", "asyncpg"):
-        raise ValueError(f"the engine's driver must be psycopg or asyncpg, not {engine.driver}")
+def _engine_and_sessions(
+    given: Any, engine_class: type[Any], maker_class: type[Any], session_class: NewSession
+) -> tuple[Any, NewSession]:
+    """It runs for each transaction too, because configure() can change a sessionmaker."""
+    if is_maker := isinstance(given, maker_class):
+        _check_sessions(given)
+    engine = given.kw.get("bind") if is_maker else given
+    if not isinstance(engine, engine_class):
+        if is_maker:
+            raise wrong_type("the sessionmaker's bind", f"an {engine_class.__name__}", engine)
+        raise wrong_type("engine", f"an {engine_class.__name__} or its {maker_class.__name__}", engine)
+    if engine.driver not in ("psycopg", "psycopg2", "asyncpg"):
+        raise ValueError(f"the engine's driver must be psycopg, psycopg2 or asyncpg, not {engine.driver}")
+    return engine, given if is_maker else partial(session_class, engine)
+
+
+def _check_sessions(maker: Any) -> None:
+    options = maker.kw
+    session_class = options.get("sync_session_class") or getattr(maker.class_, "sync_session_class", maker.class_)
+    has_other_binds = any(it is not options.get("bind") for it in (options.get("binds") or {}).values())
+    if has_other_binds or options.get("twophase") or session_class.get_bind is not Session.get_bind:
+        raise ValueError(
+            "the handler's writes must be in one transaction: pass a sessionmaker with one bind, and without twophase "
+            "or a get_bind() of its own"
+        )
+    if "isolation_level" in (options.get("execution_options") or {}):
+        raise ValueError("pass the sessionmaker's isolation_level to the engine, or to the consumer as `isolation`")
 
 
 class Message(NamedTuple):

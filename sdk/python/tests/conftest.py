@@ -4,10 +4,13 @@ import os
 import sys
 from pathlib import Path
 
-import psycopg
+import psycopg2
 import pytest
+from psycopg2.extensions import parse_dsn
 
 pytest.register_assert_rewrite("support")
+
+from support import execute
 
 INBOX_SQL = Path(__file__).parents[3] / "client/inbox.sql"
 SETUP = """
@@ -25,29 +28,21 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     if not (url := os.environ.get("DATABASE_URL")):
         raise pytest.UsageError("set DATABASE_URL to a database whose user can create others")
     name = f"sdk_python_{os.getpid()}"
-    server = psycopg.connect(url, autocommit=True)
+    server = psycopg2.connect(url)
+    server.autocommit = True
     session.config.add_cleanup(server.close)
-    server.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'")
-
-    def drop_database() -> None:
-        server.execute(f"DROP DATABASE {name} WITH (FORCE)")
-
-    session.config.add_cleanup(drop_database)
-    for option in psycopg.pq.Conninfo.parse(url.encode()):
-        if option.envvar and option.val:
-            os.environ[option.envvar.decode()] = option.val.decode()
+    server.cursor().execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'")
+    session.config.add_cleanup(lambda: server.cursor().execute(f"DROP DATABASE {name} WITH (FORCE)"))
+    os.environ |= {f"PG{option.upper()}": it for option, it in parse_dsn(url).items()}
     os.environ |= {"PGDATABASE": name, "PYTHONPATH": os.pathsep.join(sys.path)}
 
-    with psycopg.connect() as db:
-        if session.config.getoption("edition") == "extension":
-            db.execute("CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox")
-        else:
-            db.execute("SET LOCAL inbox_install.schema = 'inbox'")
-            db.execute(INBOX_SQL.read_bytes())
-        db.execute(SETUP)
+    if session.config.getoption("edition") == "extension":
+        execute("CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox")
+    else:
+        execute("SET LOCAL inbox_install.schema = 'inbox';" + INBOX_SQL.read_text(encoding="utf-8"))
+    execute(SETUP)
 
 
 @pytest.fixture(autouse=True)
 def empty_inbox() -> None:
-    with psycopg.connect() as db:
-        db.execute("SELECT inbox.inbox_reset(); TRUNCATE ledger")
+    execute("SELECT inbox.inbox_reset(); TRUNCATE ledger")

@@ -1,29 +1,49 @@
-"""What the tests share."""
+"""What the tests share. It uses psycopg2, so that those of Django and SQLAlchemy can run without psycopg 3."""
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
+from functools import cache
+from importlib.util import find_spec
 from typing import Any
 from unittest.mock import patch
 
-import psycopg
+import psycopg2
 from pytest import raises
 from sequential_inbox import Message
 
 BOOK = "INSERT INTO ledger (message_id) VALUES (%s)"
+HAS_PSYCOPG = find_spec("psycopg") is not None
 PATIENCE = 120
 TIMEOUT = timedelta(seconds=1)  # only for handlers that hang until the test releases them
 NEVER = timedelta(hours=1)
 
 
-def book(db: psycopg.Connection, message: Message) -> None:
+def book(db: Any, message: Message) -> None:
     db.execute(BOOK, [message.id])
 
 
+@cache
+def observer() -> Any:
+    db = psycopg2.connect("")
+    db.autocommit = True
+    return db
+
+
+def execute(sql: str) -> Any:
+    with observer().cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.description and cursor.fetchall()
+
+
 def value(query: str) -> Any:
-    with psycopg.connect() as db:
-        return db.execute(query).fetchall()[0][0]
+    return execute(query)[0][0]
+
+
+def stored() -> Any:
+    return value("SELECT ARRAY(SELECT idempotence_id FROM inbox.inbox_messages WHERE state <> 'PROCESSED' ORDER BY 1)")
 
 
 def ledger() -> Any:
@@ -35,8 +55,7 @@ def last_error() -> Any:
 
 
 def skip_backoff() -> None:
-    with psycopg.connect() as db:
-        db.execute("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'")
+    execute("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'")
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -85,13 +104,13 @@ def disconnect(application: str) -> None:
                      WHERE application_name = '{application}' AND datname = current_database()""")
 
 
-def check_deadline(poll: Callable[[], object]) -> None:
+def check_deadline(poll: Callable[[], object], can_cancel: bool = True) -> None:
     """A poll that waits for a lock must fail, and leave no session waiting. The next one must get a working connection."""
-    with psycopg.connect() as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1):
-        db.execute("LOCK inbox.sequenced_message")
+    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1):
+        db.cursor().execute("LOCK inbox.sequenced_message")
         with raises(Exception, match="cancel|closed|lost|EOF"):
             poll()
-        until(lambda: not sessions("wait_event_type = 'Lock'"))
+        until(lambda: not can_cancel or not sessions("wait_event_type = 'Lock'"))
     assert poll() == []
 
 

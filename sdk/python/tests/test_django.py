@@ -1,23 +1,21 @@
 """sequential_inbox.django, with the ORM."""
 
 import math
-import os
 import threading
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 from unittest.mock import patch
 
-import django
-from django.conf import settings
 from django.db import Error, IntegrityError, connection, connections, models, transaction
-from psycopg.conninfo import conninfo_to_dict
-from pytest import mark, raises
+from pytest import LogCaptureFixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox import django as inbox
 from sequential_inbox._deadline import watchdog
 
+import stacks  # noqa: F401 # it configures Django
 from support import (
+    HAS_PSYCOPG,
     NEVER,
     PATIENCE,
     TIMEOUT,
@@ -29,21 +27,12 @@ from support import (
     last_error,
     ledger,
     messages,
+    sessions,
     skip_backoff,
     transactions,
+    until,
     value,
 )
-
-DEFAULT = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}
-OTHER = DEFAULT | {"NAME": conninfo_to_dict(os.environ["DATABASE_URL"]).get("dbname", "postgres")}
-
-settings.configure(DATABASES={
-    "default": DEFAULT,
-    "brief": OTHER | {"CONN_MAX_AGE": 0},
-    "checked": OTHER | {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True},
-    "unchecked": OTHER | {"CONN_MAX_AGE": None},
-})
-django.setup()
 
 
 class Entry(models.Model):
@@ -173,7 +162,7 @@ def test_a_connection_that_the_caller_has_opened_stays_open() -> None:
 
 
 def test_a_statement_is_cancelled_at_its_deadline() -> None:
-    check_deadline(lambda: inbox.Consumer("plain", book).poll(1))
+    check_deadline(lambda: inbox.Consumer("plain", book).poll(1), can_cancel=HAS_PSYCOPG)
 
 
 def test_values_in_a_batch_are_stored_as_by_process() -> None:
@@ -212,6 +201,29 @@ def test_set_rollback_in_a_batch_fails_only_its_own_message() -> None:
 
     outcomes = inbox.Consumer("plain", handle, batch_size=4).process_batch(messages())
     assert outcomes == ["processed", "retry", "processed", "processed"] and ledger() == called == ["a", "c", "d"]
+
+
+def test_a_callback_that_fails_after_the_commit_is_logged(caplog: LogCaptureFixture) -> None:
+    called = []
+
+    def handle(message: Message) -> None:
+        book(message)
+        transaction.on_commit(lambda: 1 / 0, robust=True)
+        transaction.on_commit(lambda: called.append("after a robust one"))
+        transaction.on_commit(lambda: int(message.payload_text or ""))
+        transaction.on_commit(lambda: called.append("after another one"))
+
+    assert inbox.Consumer("plain", handle).process(Message("m", payload_text="secret")) == "processed"
+    assert (ledger(), called) == (["m"], ["after a robust one"])
+    assert "message 'm' has failed after the transaction with ValueError" in caplog.text and "secret" not in caplog.text
+
+
+def test_a_statement_is_cancelled_at_the_timeout() -> None:
+    def handle(message: Message) -> None:
+        connection.cursor().execute("SELECT pg_sleep(600)")
+
+    assert inbox.Consumer("plain", handle, timeout=TIMEOUT).process(Message("m")) == "retry" and "timeout" in last_error()
+    until(lambda: not sessions("wait_event = 'PgSleep'"))
 
 
 def test_a_callback_after_the_commit_has_no_deadline() -> None:

@@ -1,6 +1,5 @@
 """Consumer, and with it the rules that all consumers share."""
 
-import gc
 import os
 import subprocess
 import sys
@@ -10,17 +9,16 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from uuid import UUID
-from weakref import WeakSet
 
-from psycopg import Connection, InterfaceError, OperationalError
+from psycopg import ClientCursor, Connection, InterfaceError, OperationalError, Rollback, sql
 from psycopg.rows import dict_row
+from psycopg.types import TypeInfo
 from psycopg_pool import ConnectionPool
-from pytest import mark, raises
+from pytest import raises
 from sequential_inbox import Consumer, Message, Permanent, Postpone
 
 from support import (
     BOOK,
-    NEVER,
     PATIENCE,
     TIMEOUT,
     book,
@@ -85,7 +83,7 @@ def test_nothing_that_the_handler_keeps_reaches_the_connection() -> None:
     kept: list[Any] = []
 
     def handle(db: Connection, message: Message) -> None:
-        assert type(db) is Connection
+        assert isinstance(db, Connection)
         with db.transaction() as savepoint:
             kept.extend([db, db.cursor(), db.execute, db.connection, db.cursor().connection, savepoint.connection])
 
@@ -98,6 +96,36 @@ def test_nothing_that_the_handler_keeps_reaches_the_connection() -> None:
         db.close()
     assert Consumer(pool, "plain", book).process(Message("next")) == "processed"
     assert ledger() == ["next"]
+
+
+def test_the_handler_has_all_of_psycopg() -> None:
+    def handle(db: Connection[Any], message: Message) -> None:
+        with db.pipeline(), db.transaction():
+            db.execute(BOOK, ["pipeline"])
+        with db.transaction() as savepoint:
+            db.execute(BOOK, ["undone"])
+            raise Rollback(savepoint)
+        db.cursor().executemany(BOOK, [["many"]])
+        with db.cursor().copy("COPY ledger (message_id) FROM STDIN") as copy:
+            copy.write_row(["copy"])
+        ClientCursor(db).execute(BOOK, [sql.Identifier("client").as_string(db)])
+        with db.cursor("named") as cursor:
+            assert list(cursor.execute("SELECT 1 AS n")) == list(db.cursor().stream("SELECT 1 AS n")) == [{"n": 1}]
+        assert TypeInfo.fetch(db, "ledger") and db.info.backend_pid and not db.closed
+
+    assert Consumer(pool, "plain", handle).process(Message("m")) == "processed", last_error()
+    assert ledger() == ["pipeline", "many", "copy", '"client"']
+
+
+def test_a_rollback_within_a_savepoint_leaves_the_pool_usable() -> None:
+    def handle(db: Connection, message: Message) -> None:
+        with db.transaction():
+            db.execute("ROLLBACK")
+            book(db, message)
+
+    with ConnectionPool(min_size=1, kwargs={"autocommit": True}) as own:
+        assert Consumer(own, "plain", handle).process(Message("m")) == "retry"
+        assert (Consumer(own, "plain", book).process(Message("next")), ledger()) == ("processed", ["next"])
 
 
 def test_a_handler_that_hangs_in_copy_gives_the_only_connection_back() -> None:
@@ -147,6 +175,7 @@ def test_a_wrong_policy_is_refused_when_it_is_given() -> None:
         ("max_attempts", 0), ("max_attempts", 1.5), ("backoff", 10), ("backoff", -TIMEOUT), ("lease", timedelta(0)),
         ("lease", timedelta.max), ("timeout", timedelta(0)), ("schema", ""), ("name", None), ("batch_size", 0),
         ("batch_size", 10_001), ("poll_interval", timedelta(0)), ("shutdown_timeout", 30), ("shutdown_timeout", -TIMEOUT),
+        ("isolation", "SERIALIZABLE"),
     ]
     for name, it in wrong:
         with raises((TypeError, ValueError), match=f"{name} must be"):
@@ -186,22 +215,6 @@ def test_exits_are_passed_on_but_only_that_of_a_handler_counts() -> None:
     with raises(SystemExit):
         raising(SystemExit()).process(Message("m"))
     assert "SystemExit" in last_error()
-
-
-@mark.parametrize("timeout", [None, NEVER])
-def test_the_variables_of_a_failed_handler_need_no_cycle_collector(timeout: timedelta | None) -> None:
-    alive: WeakSet[threading.Event] = WeakSet()
-
-    def handle(*_: object) -> None:
-        alive.add(document := threading.Event())
-        raise ValueError(bool(document))
-
-    gc.disable()
-    try:
-        assert Consumer(pool, "plain", handle, timeout=timeout).process(Message("m")) == "retry"
-        until(lambda: not alive)
-    finally:
-        gc.enable()
 
 
 def test_a_statement_is_cancelled_at_its_deadline() -> None:

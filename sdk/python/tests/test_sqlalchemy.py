@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, NamedTuple
 
 from pytest import FixtureRequest, fixture, mark, raises
@@ -15,7 +16,9 @@ from sqlalchemy.exc import IntegrityError, ResourceClosedError, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
+from stacks import SQLALCHEMY
 from support import (
+    HAS_PSYCOPG,
     NEVER,
     PATIENCE,
     TIMEOUT,
@@ -33,7 +36,9 @@ from support import (
     value,
 )
 
-engine = create_engine("postgresql+psycopg://", pool_size=1, max_overflow=0)
+ASYNC_DRIVERS = [it for it in SQLALCHEMY if "async" in it]
+
+engine = create_engine(f"postgresql+{'psycopg' if HAS_PSYCOPG else 'psycopg2'}://", pool_size=1, max_overflow=0)
 
 
 class Base(DeclarativeBase):
@@ -66,7 +71,8 @@ def test_duplicate_failure_and_early_message() -> None:
     check_basics(consumer.process, lambda: drain(consumer))
 
 
-def check_async_basics(driver: str) -> None:
+@mark.parametrize("driver", ASYNC_DRIVERS)
+def test_the_same_with_asyncio(driver: str) -> None:
     async def handle(session: AsyncSession, message: Message) -> None:
         book(session, message)
         if message.id == "two":
@@ -76,14 +82,6 @@ def check_async_basics(driver: str) -> None:
     with started(driver) as (runner, engine):
         consumer = inbox.AsyncConsumer(engine, "steps", handle)
         check_basics(lambda it: runner.run(consumer.process(it)), lambda: runner.run(consumer.work(1, stop)))
-
-
-def test_the_same_with_asyncpg() -> None:
-    check_async_basics("asyncpg")
-
-
-def test_the_same_with_async_psycopg() -> None:
-    check_async_basics("psycopg")
 
 
 def test_hooks_run_once_and_on_their_side_of_the_commit() -> None:
@@ -133,7 +131,7 @@ def test_a_statement_that_outlives_its_handler_is_a_failure_and_ends() -> None:
         tasks.append(asyncio.create_task(session.execute(text("SELECT pg_sleep(600)"))))
         await asyncio.to_thread(until, lambda: value(sleepers))
 
-    for driver in "asyncpg", "psycopg":
+    for driver in ASYNC_DRIVERS:
         with started(driver) as (runner, engine):
             assert runner.run(inbox.AsyncConsumer(engine, "plain", handle).process(Message(driver))) == "retry"
             assert "while one of its statements was running" in last_error()
@@ -193,15 +191,18 @@ class Stack(NamedTuple):
 
     consumer: Callable[..., Any]
     run: Callable[[Any], Any]
+    can_cancel: bool = True
 
     def process_batch(self, handle: Callable[[Session, Message], object], **options: Any) -> Any:
         return self.run(self.consumer("plain", handle, batch_size=4, **options).process_batch(messages()))
 
 
-@fixture(params=["blocking", "asyncpg", "psycopg"])
+@fixture(params=SQLALCHEMY)
 def stack(request: FixtureRequest) -> Iterator[Stack]:
-    if request.param == "blocking":
-        yield Stack(lambda *values, **options: inbox.Consumer(engine, *values, **options), lambda it: it)
+    if request.param not in ASYNC_DRIVERS:
+        own = create_engine(f"postgresql+{request.param}://", pool_size=1, max_overflow=0)
+        yield Stack(partial(inbox.Consumer, own), lambda it: it, can_cancel=request.param != "psycopg2")
+        own.dispose()
         return
 
     def consumer(name: str, handle: Any, **options: Any) -> inbox.AsyncConsumer:
@@ -212,7 +213,7 @@ def stack(request: FixtureRequest) -> Iterator[Stack]:
 
 
 def test_a_statement_is_cancelled_at_its_deadline(stack: Stack) -> None:
-    check_deadline(lambda: stack.run(stack.consumer("plain", book).poll(1)))
+    check_deadline(lambda: stack.run(stack.consumer("plain", book).poll(1)), stack.can_cancel)
 
 
 def test_values_in_a_batch_are_stored_as_by_process(stack: Stack) -> None:

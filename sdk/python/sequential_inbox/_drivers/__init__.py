@@ -1,0 +1,52 @@
+"""What all adapters do with a driver's connection. A driver is only imported when one of its connections is at hand.
+
+A tracer may have replaced the connection with a proxy, so nothing here depends on its type().
+"""
+
+import socket
+from contextlib import suppress
+from typing import Any, Protocol
+
+from .._policy import Isolation
+
+CANCEL_SECONDS = 5
+
+
+class Driver(Protocol):
+    async def begin(self, isolation: Isolation | None) -> None:
+        """Sends the BEGIN that the driver would send before the first statement, which may have no deadline.
+
+        If the connection is dead, that statement fails too, and with an error that the ORM has seen.
+        """
+
+    def in_transaction(self) -> bool:
+        """That includes a failed transaction, which a rollback to a savepoint can still rescue."""
+
+    def is_intact(self) -> bool:
+        """Returns false if the driver knows that the transaction has ended or failed."""
+
+    def cut(self) -> None:
+        """Makes the running statement fail, and the pool discard the connection. It waits for nothing, in any thread."""
+
+    async def disconnect(self) -> None:
+        """Prepares the ORM's close() of a connection that another thread or task may be using."""
+
+
+def driver_of(name: str, db: Any) -> Driver:
+    if name == "psycopg":
+        from .psycopg import Psycopg
+
+        return Psycopg(db)
+    if name == "psycopg2":
+        from .psycopg2 import Psycopg2
+
+        return Psycopg2(db)
+    from .asyncpg import Asyncpg
+
+    return Asyncpg(db)
+
+
+def shut_down(descriptor: int) -> None:
+    """Unlike closing the socket, this wakes whoever waits for it."""
+    with suppress(OSError), socket.socket(fileno=socket.dup(descriptor)) as copy:
+        copy.shutdown(socket.SHUT_RDWR)

@@ -1,0 +1,45 @@
+"""The Driver for asyncpg. It takes SQLAlchemy's adapter of the connection, which keeps track of the transaction."""
+
+import asyncio
+import threading
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+from .._policy import Isolation
+from . import CANCEL_SECONDS, shut_down
+
+
+class Asyncpg:
+    def __init__(self, adapter: Any) -> None:
+        self.adapter, self.db = adapter, adapter.driver_connection
+
+    async def begin(self, isolation: Isolation | None) -> None:
+        own = self.adapter.isolation_level
+        self.adapter.isolation_level = isolation.replace(" ", "_") if isolation else own
+        try:
+            with suppress(Exception):
+                await self.adapter._start_transaction()
+        finally:
+            self.adapter.isolation_level = own
+
+    def in_transaction(self) -> bool:
+        return not self.db.is_closed() and bool(self.db.is_in_transaction())
+
+    is_intact = in_transaction  # it does not tell whether the transaction has failed
+
+    def cut(self) -> None:
+        """Its terminate() sends no cancel, and its close() waits for the server."""
+
+        async def cancel() -> None:
+            with suppress(Exception):
+                send, loop = import_module("asyncpg.connect_utils")._cancel, asyncio.get_running_loop()
+                keys = {"backend_pid": protocol.backend_pid, "backend_secret": protocol.backend_secret}
+                await asyncio.wait_for(send(loop=loop, addr=self.db._addr, params=self.db._params, **keys), CANCEL_SECONDS)
+
+        protocol = self.db._protocol  # the connection forgets it when it is closed
+        threading.Thread(target=asyncio.run, args=[cancel()], daemon=True).start()
+        shut_down(self.db._transport.get_extra_info("socket").fileno())
+
+    async def disconnect(self) -> None:
+        """asyncpg cancels the statement when it is closed."""

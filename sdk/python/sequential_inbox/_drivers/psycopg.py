@@ -1,0 +1,90 @@
+"""The Driver for psycopg 3, blocking or async."""
+
+import asyncio
+import selectors
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from psycopg import AsyncConnection, Connection, Error
+from psycopg.pq import PollingStatus, TransactionStatus
+from psycopg.pq.abc import PGcancelConn
+
+from .._policy import Isolation
+from . import CANCEL_SECONDS, shut_down
+
+LOCK_SECONDS = 1
+NO_TRANSACTION = TransactionStatus.IDLE, TransactionStatus.UNKNOWN
+
+
+class Psycopg:
+    def __init__(self, db: Connection[Any] | AsyncConnection[Any]) -> None:
+        self.db = db
+
+    @contextmanager
+    def beginning_at(self, isolation: Isolation | None) -> Iterator[None]:
+        """Encloses a BEGIN. The public isolation_level could not be reset before the callbacks after the commit."""
+        own = self.db._begin_statement
+        if isolation:
+            self.db._begin_statement = f"BEGIN ISOLATION LEVEL {isolation}".encode()
+        try:
+            yield
+        finally:
+            if isolation:
+                self.db._begin_statement = own
+
+    async def begin(self, isolation: Isolation | None) -> None:
+        db = self.db
+        with suppress(Error), self.beginning_at(isolation):
+            if isinstance(db, Connection):
+                with db.lock:
+                    db.wait(db._start_query())
+            else:
+                async with db.lock:
+                    await db.wait(db._start_query())
+
+    def in_transaction(self) -> bool:
+        return self.db.pgconn.transaction_status not in NO_TRANSACTION
+
+    def is_intact(self) -> bool:
+        return self.db.pgconn.transaction_status == TransactionStatus.INTRANS
+
+    def cut(self) -> None:
+        with suppress(Error):  # libpq before version 17 cannot do it
+            threading.Thread(target=send_cancel, args=[self.db.pgconn.cancel_conn()], daemon=True).start()
+        shut_down(self.db.fileno())
+
+    async def disconnect(self) -> None:
+        db = self.db
+        with suppress(Error):  # without a cancel, the server would notice the closed socket only after the statement
+            if isinstance(db, Connection):
+                db.cancel_safe(timeout=CANCEL_SECONDS)
+            else:
+                await db.cancel_safe(timeout=CANCEL_SECONDS)
+        with suppress(Error):
+            shut_down(db.fileno())
+        # Let the others leave libpq before we free its memory. A handler that hangs in a COPY block keeps the lock, but
+        # is not in libpq.
+        if isinstance(db, Connection):
+            if db.lock.acquire(timeout=LOCK_SECONDS):
+                db.lock.release()
+        else:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOCK_SECONDS), db.lock:
+                    pass
+        db.pgconn.finish()
+
+
+def send_cancel(request: PGcancelConn) -> None:
+    """Connection.cancel_safe() would need the connection, which its owner is about to close."""
+    events = {PollingStatus.READING: selectors.EVENT_READ, PollingStatus.WRITING: selectors.EVENT_WRITE}
+    with suppress(Error, OSError):
+        request.start()
+        status = PollingStatus.WRITING
+        while status in events:
+            with selectors.DefaultSelector() as selector:
+                selector.register(request.socket, events[status])
+                if not selector.select(CANCEL_SECONDS):
+                    return
+            status = PollingStatus(request.poll())

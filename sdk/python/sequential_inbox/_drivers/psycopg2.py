@@ -1,0 +1,37 @@
+"""The Driver for psycopg2."""
+
+from contextlib import suppress
+
+from psycopg2 import Error, extensions
+
+from .._policy import Isolation
+from . import shut_down
+
+NO_TRANSACTION = extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN
+
+
+class Psycopg2:
+    def __init__(self, db: extensions.connection) -> None:
+        self.db = db
+
+    async def begin(self, isolation: Isolation | None) -> None:
+        with suppress(Error), self.db.cursor() as cursor:  # only a statement makes it send BEGIN; SHOW takes no snapshot
+            cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}" if isolation else "SHOW transaction_isolation")
+
+    def in_transaction(self) -> bool:
+        return self.db.info.transaction_status not in NO_TRANSACTION
+
+    def is_intact(self) -> bool:
+        return self.db.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS
+
+    def cut(self) -> None:
+        """It sends no cancel, because psycopg2 stops all threads until the server, which seems silent, has answered that."""
+        shut_down(self.db.fileno())
+
+    async def disconnect(self) -> None:
+        with suppress(Error):
+            if self.db.info.transaction_status == extensions.TRANSACTION_STATUS_ACTIVE:
+                self.db.cancel()
+        with suppress(Error):
+            self.cut()
+        self.db.close()  # it waits until the others have left libpq

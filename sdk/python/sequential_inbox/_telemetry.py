@@ -1,0 +1,118 @@
+"""Spans and metrics, if OpenTelemetry's API is installed. They have no content and no error text, and never raise."""
+
+import json
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from functools import lru_cache, partial
+from typing import Literal
+
+from ._message import Message, Outcome
+
+try:
+    from opentelemetry import context, metrics, propagate, trace
+
+    HAS_API = True
+except Exception:  # it also raises if its environment variables name a propagator that is not installed
+    HAS_API = False
+
+SCOPE = "sequential_inbox"
+BUCKETS = 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10  # those of the semantic conventions
+MAX_HEADERS = 16_384  # in jsonb's text, a number can be 50 times as long, and the inbox's limit is 1 MiB
+
+
+class Attempt:
+    """The span and the measurement of one message. A worker's current span is that of work(), and not its parent."""
+
+    def __init__(self, consumer: str, message: Message, is_worker: bool) -> None:
+        self.start = time.monotonic()
+        self.span: trace.Span | None = None
+        self.context: context.Context | None = None
+        self.attributes = {
+            "messaging.system": SCOPE,
+            "messaging.operation.name": "process",
+            "messaging.operation.type": "process",
+            "messaging.destination.name": consumer,
+        }
+        with suppress(Exception):
+            if tracer := current_tracer():
+                parent = parent_context(message.headers, is_worker)
+                attributes = self.attributes | ({} if message.id is None else {"messaging.message.id": message.id})
+                self.span = tracer.start_span(f"process {consumer}", parent, trace.SpanKind.CONSUMER, attributes)
+                self.context = trace.set_span_in_context(self.span, parent)
+
+    @contextmanager
+    def as_current(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            if self.context is not None:
+                with suppress(Exception):
+                    stack.callback(context.detach, context.attach(self.context))
+            yield
+
+    def fail(self, error: BaseException) -> None:
+        self.attributes["error.type"] = type(error).__qualname__
+
+    def end(self, outcome: Outcome | Literal["error", "repeated"]) -> None:
+        self.attributes["inbox.outcome"] = outcome
+        if HAS_API and outcome != "repeated":
+            with suppress(Exception):
+                counter, histogram = instruments(metrics.get_meter_provider())
+                counter.add(1, self.attributes, self.context)
+                histogram.record(time.monotonic() - self.start, self.attributes, self.context)
+        if self.span is not None:
+            with suppress(Exception):
+                self.span.set_attributes(self.attributes)
+                if "error.type" in self.attributes:
+                    self.span.set_status(trace.StatusCode.ERROR)
+                self.span.end()
+
+
+def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
+    """Adds the current trace context to the headers that a call may store, unless they have one."""
+    with suppress(Exception):
+        if current_tracer() and "headers" in arguments and len(text := str(arguments["headers"] or "{}")) <= MAX_HEADERS:
+            headers = json.loads(text)
+            if isinstance(headers, dict) and not trace_of(extract(headers)):
+                added: dict[str, str] = {}
+                propagate.inject(added, trace.set_span_in_context(trace.get_current_span(), context.Context()))  # no baggage
+                if added and {it.lower() for it in headers}.isdisjoint(it.lower() for it in added):
+                    return {**arguments, "headers": json.dumps(headers | added)}
+    return arguments
+
+
+def parent_context(headers: object, is_worker: bool) -> "context.Context":
+    named, current = extract(headers), context.get_current()
+    return current if not is_worker and trace_of(named) in (0, trace_of(current)) else named
+
+
+def extract(headers: object) -> "context.Context":
+    """The names of HTTP headers come in any case, but a propagator looks for lowercase ones."""
+    items = headers.items() if isinstance(headers, dict) else ()
+    return propagate.extract({str(name).lower(): it for name, it in items if isinstance(it, str)}, context.Context())
+
+
+def trace_of(it: "context.Context") -> int:
+    """Returns 0 if there is none."""
+    return trace.get_current_span(it).get_span_context().trace_id
+
+
+def current_tracer() -> "trace.Tracer | None":
+    return tracer_of(trace.get_tracer_provider()) if HAS_API else None
+
+
+@lru_cache(maxsize=1)
+def tracer_of(provider: "trace.TracerProvider") -> "trace.Tracer | None":
+    """Returns None without an SDK, which the application may still set up later."""
+    tracer = provider.get_tracer(SCOPE)
+    return None if isinstance(tracer, trace.ProxyTracer | trace.NoOpTracer) else tracer
+
+
+@lru_cache(maxsize=1)
+def instruments(provider: "metrics.MeterProvider") -> "tuple[metrics.Counter, metrics.Histogram]":
+    meter = provider.get_meter(SCOPE)
+    counter = meter.create_counter("messaging.client.consumed.messages", "{message}", "Attempts to process a message")
+    histogram = partial(meter.create_histogram, "messaging.process.duration", "s", "Duration of an attempt")
+    try:
+        return counter, histogram(explicit_bucket_boundaries_advisory=BUCKETS)
+    except TypeError:  # before version 1.30
+        return counter, histogram()

@@ -1,0 +1,136 @@
+"""Each consumer with each of its drivers, behind one interface. Without psycopg 3, only the others remain.
+
+Handlers are coroutines. In a blocking stack, nothing that they await suspends.
+"""
+
+import asyncio
+import inspect
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from typing import Any
+
+import django
+import sequential_inbox
+from django.conf import settings
+from django.db import connection, transaction
+from psycopg2.extensions import parse_dsn
+from sequential_inbox import Message
+from sequential_inbox import django as django_inbox
+from sequential_inbox import sqlalchemy as sqlalchemy_inbox
+from sequential_inbox._styles import finish
+from sqlalchemy import create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from support import HAS_PSYCOPG
+
+Handler = Callable[[Any, Message], Awaitable[object]]
+
+DEFAULT = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}
+OTHER = DEFAULT | {"NAME": parse_dsn(os.environ["DATABASE_URL"]).get("dbname", "postgres")}
+
+settings.configure(ALLOWED_HOSTS=["*"], ROOT_URLCONF="test_django_requests", SECRET_KEY="test", DATABASES={
+    "default": DEFAULT,
+    "brief": OTHER | {"CONN_MAX_AGE": 0},
+    "checked": OTHER | {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True},
+    "unchecked": OTHER | {"CONN_MAX_AGE": None},
+})
+django.setup()
+
+
+async def settled(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+class Stack:
+    """`source` is the pool or the engine, with one connection."""
+
+    def __init__(self, consumer_class: Any, source: Any = None, runner: asyncio.Runner | None = None) -> None:
+        self.consumer_class, self.source, self.runner = consumer_class, source, runner
+
+    def run(self, result: Any) -> Any:
+        if not inspect.iscoroutine(result):
+            return result
+        return self.runner.run(result) if self.runner else finish(result)
+
+    def consumer(self, name: str, handle: Handler, **options: Any) -> Any:
+        return self.consumer_class(self.source, name, handle if self.runner else lambda *it: self.run(handle(*it)), **options)
+
+    async def execute(self, db: Any, sql: str) -> Any:
+        """Returns the first value."""
+        cursor = await settled(db.execute(sql))
+        return cursor.description and (await settled(cursor.fetchone()))[0]
+
+    async def book(self, db: Any, message: Message) -> None:
+        await self.execute(db, f"INSERT INTO ledger (message_id) VALUES ('{message.id}')")
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[Any]:
+        """Begins one of the application's own."""
+        if self.runner:
+            async with self.source.connection() as db, db.transaction():
+                yield db
+        else:
+            with self.source.connection() as db, db.transaction():
+                yield db
+
+
+class DjangoStack(Stack):
+    def consumer(self, name: str, handle: Handler, **options: Any) -> Any:
+        return self.consumer_class(name, lambda it: self.run(handle(connection, it)), **options)
+
+    async def execute(self, db: Any, sql: str) -> Any:
+        with db.cursor() as cursor:
+            cursor.execute(sql)
+            return cursor.description and cursor.fetchone()[0]
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[Any]:
+        with transaction.atomic():
+            yield connection
+
+
+class SqlalchemyStack(Stack):
+    async def execute(self, db: Any, sql: str) -> Any:
+        result = await settled(db.execute(text(sql)))
+        return result.scalar() if result.returns_rows else None
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[Any]:
+        if self.runner:
+            async with AsyncSession(self.source) as async_session, async_session.begin():
+                yield async_session
+        else:
+            with Session(self.source) as session, session.begin():
+                yield session
+
+
+SQLALCHEMY = ["psycopg2", "asyncpg"] + ["psycopg", "psycopg_async"] * HAS_PSYCOPG  # by their dialects
+NAMES = ["django", *SQLALCHEMY] + ["pool", "async_pool"] * HAS_PSYCOPG
+
+
+@contextmanager
+def started(name: str, **options: Any) -> Iterator[Stack]:
+    """The options are those of the pool or the engine."""
+    with asyncio.Runner() as runner, ExitStack() as stack:
+        if name == "django":
+            yield DjangoStack(django_inbox.Consumer)
+        elif name in ("psycopg2", "psycopg"):
+            engine = create_engine(f"postgresql+{name}://", pool_size=1, max_overflow=0, **options)
+            stack.callback(engine.dispose)
+            yield SqlalchemyStack(sqlalchemy_inbox.Consumer, engine)
+        elif name in SQLALCHEMY:
+            async_engine = create_async_engine(f"postgresql+{name}://", pool_size=1, max_overflow=0, **options)
+            stack.callback(lambda: runner.run(async_engine.dispose()))
+            yield SqlalchemyStack(sqlalchemy_inbox.AsyncConsumer, async_engine, runner)
+        else:
+            from psycopg_pool import AsyncConnectionPool, ConnectionPool
+
+            if name == "pool":
+                yield Stack(sequential_inbox.Consumer, stack.enter_context(ConnectionPool(min_size=1, **options)))
+            else:
+                pool = AsyncConnectionPool(min_size=1, open=False, **options)
+                runner.run(pool.open())
+                stack.callback(lambda: runner.run(pool.close()))
+                yield Stack(sequential_inbox.AsyncConsumer, pool, runner)

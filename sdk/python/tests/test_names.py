@@ -1,0 +1,98 @@
+"""Two calls of work() under one consumer name."""
+
+import os
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial, wraps
+from typing import Any
+
+from psycopg_pool import ConnectionPool
+from pytest import LogCaptureFixture, raises
+from sequential_inbox import Consumer, Message
+from sequential_inbox._names import code
+
+from stacks import NAMES, started
+from support import book, execute, ledger, until
+
+pool: ConnectionPool[Any] = ConnectionPool(min_size=2, open=True)
+
+
+def ignore(*_: object) -> None:
+    pass
+
+
+@contextmanager
+def working(consumer: Consumer) -> Iterator[threading.Event]:
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as thread:
+        work = thread.submit(consumer.work, 1, stop)
+        try:
+            until(lambda: work.done() or any(it.has_name for it in consumer._works.copy()))
+            yield stop
+        finally:
+            stop.set()
+            work.result()
+
+
+def test_each_kind_of_consumer_refuses_a_second_handler() -> None:
+    with working(first := Consumer(pool, "plain", book)):
+        for name in NAMES:
+            with started(name) as stack, raises(RuntimeError, match="another handler already works as 'plain'"):
+                stack.run(stack.consumer("plain", stack.book).work(1, threading.Event()))
+        first.put(Message("m"))
+        until(ledger)
+
+
+def test_the_same_handler_can_work_twice_and_another_one_after_the_stop(caplog: LogCaptureFixture) -> None:
+    with working(Consumer(pool, "plain", book)), working(Consumer(pool, "plain", book)):
+        assert not caplog.text
+        with working(Consumer(pool, "plain", partial(book))):
+            until(lambda: "two instances" in caplog.text)
+
+    def linger(*_: object) -> None:
+        has_begun.set()
+        release.wait()
+
+    has_begun, release = threading.Event(), threading.Event()
+    with working(old := Consumer(pool, "plain", linger)) as stop:
+        try:
+            old.put(Message("m"))
+            until(has_begun.is_set)
+            stop.set()
+            with working(Consumer(pool, "plain", book)):
+                pass
+        finally:
+            release.set()
+
+
+def test_another_name_schema_or_database_is_another_consumer() -> None:
+    execute(f"CREATE DATABASE {(name := os.environ['PGDATABASE'] + '_other')} TEMPLATE template0")
+    try:
+        with (
+            working(Consumer(pool, "plain", book)),
+            working(Consumer(pool, "other", ignore)),
+            ConnectionPool(f"dbname={name}", min_size=1) as other,
+        ):
+            for it in Consumer(pool, "plain", ignore, schema="other"), Consumer(other, "plain", ignore):
+                with raises(RuntimeError, match="not installed"):  # it has got as far as its first poll
+                    it.work(1, threading.Event())
+    finally:
+        execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+def test_handlers_are_told_apart_by_their_code() -> None:
+    def decorated(handle: Any) -> Any:
+        return wraps(handle)(lambda *it: handle(*it))
+
+    class Base:
+        def __call__(self) -> None:
+            pass
+
+    class Derived(Base):
+        pass
+
+    assert code(decorated(book)) == code(partial(book, None)) != code(decorated(ignore))
+    assert code(Base()) == code(Base()) != code(Derived())
+    assert code(Base().__call__) == code(Base().__call__) != code(Derived().__call__)

@@ -1,0 +1,204 @@
+"""What each consumer must do with each of its drivers."""
+
+import asyncio
+import gc
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
+from weakref import WeakSet
+
+from pytest import FixtureRequest, fixture, mark, raises
+from sequential_inbox import Message, Permanent, Postpone
+
+from stacks import NAMES, Stack, settled, started
+from support import (
+    NEVER,
+    PATIENCE,
+    TIMEOUT,
+    disconnect,
+    execute,
+    last_error,
+    ledger,
+    messages,
+    stored,
+    transactions,
+    until,
+    value,
+)
+
+LEVEL = "SHOW transaction_isolation"
+
+
+@fixture(params=NAMES, scope="module")
+def stack(request: FixtureRequest) -> Iterator[Stack]:
+    with started(request.param) as it:
+        yield it
+
+
+@mark.parametrize("end", ["ROLLBACK", "COMMIT"])
+@mark.parametrize("batch_size", [1, 4])
+def test_no_statement_runs_after_the_transaction_has_ended(stack: Stack, end: str, batch_size: int) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        if message.id != "b":
+            return await stack.book(db, message)
+        with suppress(Exception):
+            await stack.execute(db, end)
+        await stack.book(db, message)
+        await stack.execute(db, "COMMIT")
+
+    outcomes = stack.run(stack.consumer("plain", handle, batch_size=batch_size).process_batch(messages()))
+    assert (outcomes, ledger()) == (["processed", "retry", "processed", "processed"], ["a", "c", "d"])
+    assert "must not commit or roll back" in last_error()
+
+
+@mark.parametrize("batch_size", [1, 4])
+def test_only_the_transactions_of_handlers_have_the_isolation_level(stack: Stack, batch_size: int) -> None:
+    levels = []
+
+    async def handle(db: Any, message: Message) -> None:
+        levels.append(await stack.execute(db, LEVEL))
+        await stack.book(db, message)
+
+    async def own_level() -> Any:
+        async with stack.transaction() as db:
+            return await stack.execute(db, LEVEL)
+
+    for level in "serializable", "repeatable read", None:
+        consumer = stack.consumer(str(level), handle, isolation=level, batch_size=batch_size)
+        assert stack.run(consumer.process_batch(messages())) == ["processed"] * 4
+        assert stack.run(own_level()) == "read committed"
+    assert levels == ["serializable"] * 4 + ["repeatable read"] * 4 + ["read committed"] * 4
+    assert transactions() == 12 // batch_size
+
+
+def test_an_update_that_would_be_lost_is_a_conflict(stack: Stack) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        seen = await stack.execute(db, "SELECT message_id FROM ledger")
+        execute("UPDATE ledger SET message_id = 'theirs'")
+        await stack.execute(db, f"UPDATE ledger SET message_id = '{seen} and ours'")
+
+    execute("INSERT INTO ledger (message_id) VALUES ('first')")
+    assert stack.run(stack.consumer("plain", handle, isolation="repeatable read").process(Message("m"))) == "retry"
+    assert (ledger(), value("SELECT attempts FROM inbox.inbox_messages")) == (["theirs"], 0)
+
+
+def test_put_joins_the_transaction_of_the_caller(stack: Stack) -> None:
+    consumer = stack.consumer("plain", stack.book)
+
+    async def put(id: str) -> None:
+        async with stack.transaction() as db:  # it has the only connection
+            await settled(consumer.put(Message(id, headers={"a": ":b %s"}), within=db))
+            assert stored() == []
+            if id == "undone":
+                raise KeyError
+
+    with raises(KeyError):
+        stack.run(put("undone"))
+    stack.run(put("kept"))
+    assert [(it.id, it.headers) for it in stack.run(consumer.poll(9))] == [("kept", {"a": ":b %s"})]
+    with raises(TypeError, match="within must be"):
+        stack.run(consumer.put(Message("m"), within=True))
+
+
+@mark.parametrize("batch_size", [1, 4])
+def test_a_follow_up_is_stored_only_if_its_handler_succeeds(stack: Stack, batch_size: int) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        await settled(consumer.put(Message(f"after {message.id}", message.context), within=db))
+        if message.id == "b":
+            raise ValueError
+
+    consumer = stack.consumer("billing", handle, batch_size=batch_size)
+    outcomes = stack.run(consumer.process_batch(Message(it, it) for it in "abcd"))
+    assert (outcomes, stored()) == (["processed", "retry", "processed", "processed"], ["after a", "after c", "after d", "b"])
+
+
+def test_an_invalid_message_fails_the_transaction_of_the_caller(stack: Stack) -> None:
+    async def put() -> None:
+        async with stack.transaction() as db:
+            await settled(consumer.put(Message(None), within=db))
+
+    consumer = stack.consumer("plain", stack.book)
+    with raises(Exception, match="id must not be null"):
+        stack.run(put())
+    assert stored() == []
+    stack.run(consumer.put(Message(None)))
+    assert value("SELECT count(*) FROM inbox.inbox_messages") == 1
+
+
+def test_put_replaces_a_dead_connection(stack: Stack) -> None:
+    async def name_it() -> None:
+        async with stack.transaction() as db:
+            await stack.execute(db, "SET application_name = doomed")
+
+    stack.run(name_it())
+    disconnect("doomed")
+    stack.run(stack.consumer("plain", stack.book).put(Message("m")))
+    assert stored() == ["m"]
+
+
+def test_a_poll_gets_each_payload_once(stack: Stack) -> None:
+    async def query(*arguments: Any) -> Any:
+        rows.extend(await type(consumer)._query(consumer, *arguments))
+        return rows
+
+    rows: list[Any] = []
+    consumer = stack.consumer("plain", stack.book)
+    payloads = {"text": "€ \\x41".encode(), "empty": b"", "bytes": b"\xff", "nul": b"\0", "tombstone": None}
+    for id, payload in payloads.items():
+        stack.run(consumer.put(Message(id, payload=payload, message_key=b"key")))
+    with patch.object(consumer, "_query", query):
+        due = stack.run(consumer.poll(9))
+    assert {it.id: it.payload for it in due} == payloads
+    assert {it.id: it.payload_text for it in due if it.payload_text is not None} == {"text": "€ \\x41", "empty": ""}
+    assert {type(it) for message in due for it in (message.payload, message.message_key)} == {bytes, type(None)}
+    assert all(None in row[2:4] for row in rows)
+
+
+@fixture
+def variables() -> Iterator[WeakSet[threading.Event]]:
+    """They must be freed without the cycle collector, which a large payload does not hasten."""
+    gc.disable()
+    try:
+        with patch("logging.Logger.handle"):  # pytest keeps the records of the log
+            yield WeakSet()
+    finally:
+        gc.enable()
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_the_variables_of_a_failed_handler_are_freed(
+    stack: Stack, variables: WeakSet[threading.Event], timeout: timedelta | None
+) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        variables.add(_document := threading.Event())
+        raise {"a": ValueError, "b": Permanent}.get(message.id or "", lambda: Postpone(60))()
+
+    consumer = stack.consumer("plain", handle, timeout=timeout, batch_size=4)
+    assert stack.run(consumer.process_batch(messages())) == ["retry", "dead_letter", "postponed", "postponed"]
+    until(lambda: not variables)
+
+
+def test_the_variables_of_an_abandoned_handler_are_freed(stack: Stack, variables: WeakSet[threading.Event]) -> None:
+    release, has_ended = threading.Event(), threading.Event()
+
+    async def handle(db: Any, message: Message) -> None:
+        variables.add(_document := threading.Event())
+        try:
+            if stack.runner:
+                await asyncio.Event().wait()
+            release.wait(PATIENCE)
+            raise ValueError
+        finally:
+            has_ended.set()
+
+    def is_freed() -> bool:
+        if stack.runner:
+            stack.runner.run(asyncio.sleep(0))
+        return has_ended.is_set() and not variables
+
+    assert stack.run(stack.consumer("plain", handle, timeout=TIMEOUT).process(Message("m"))) == "retry"
+    release.set()
+    until(is_freed)
