@@ -17,7 +17,8 @@ caller=$PWD
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
 released_program=tests/programs/0.7.0/python/program.py
-test_libraries=(pytest==9.2.0 opentelemetry-sdk==1.45.2)
+pytest=pytest==9.2.0
+opentelemetry="opentelemetry-sdk==1.45.2"
 tracers=(ddtrace==4.16.1 opentelemetry-instrumentation-psycopg==0.66b2)
 export PYTHONDONTWRITEBYTECODE=1
 
@@ -46,9 +47,13 @@ build() {
 }
 
 lint() {
-    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 types-psycopg2==2.9.21.20261206 "${test_libraries[@]}"
+    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 types-psycopg2==2.9.21.20261206 "$pytest"
+    # Beside the examples, each of their processes would import it.
+    local types=$target/lint/$opentelemetry
+    [ -d "$types" ] || pip_install "$venv" --no-compile --target "$types" "$opentelemetry"
     "$venv/bin/ruff" check --quiet --no-cache examples scripts sdk tests
-    "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
+    PYTHONPATH=$types "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" \
+        sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
         examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py "$released_program"
 }
 
@@ -88,7 +93,8 @@ test_package() {
     make_venv "$folder/venv"
     # It gets the newest Django and SQLAlchemy that run on this Python. Constraints cannot have extras.
     pip_install "$folder/venv" --no-compile --constraint <(sed '/^Django\|^SQLAlchemy/d; s/\[.*\]//' "$requirements") \
-        "${test_libraries[@]}" "${tracers[@]}" psycopg2-binary==2.9.13 "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
+        "$pytest" "$opentelemetry" "${tracers[@]}" psycopg2-binary==2.9.13 \
+        "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
     for file in client/inbox.sql LICENSE-APACHE LICENSE-MIT sdk/python/sequential_inbox/py.typed; do
         cmp "$file" "$folder"/venv/lib/*/site-packages/sequential_inbox/"${file##*/}"
     done
