@@ -218,12 +218,17 @@ def test_a_callback_that_fails_after_the_commit_is_logged(caplog: LogCaptureFixt
     assert "message 'm' has failed after the transaction with ValueError" in caplog.text and "secret" not in caplog.text
 
 
-def test_a_statement_is_cancelled_at_the_timeout() -> None:
-    def handle(message: Message) -> None:
-        connection.cursor().execute("SELECT pg_sleep(600)")
-
-    assert inbox.Consumer("plain", handle, timeout=TIMEOUT).process(Message("m")) == "retry" and "timeout" in last_error()
-    until(lambda: not sessions("wait_event = 'PgSleep'"))
+def test_the_statement_of_an_abandoned_handler_is_cancelled() -> None:
+    consumer = inbox.Consumer("plain", lambda _: connection.cursor().execute("SELECT pg_sleep(600)"), shutdown_timeout=TIMEOUT)
+    consumer.put(Message("m"))
+    work = threading.Thread(target=consumer.work, args=[1, stop := threading.Event()])
+    work.start()
+    try:
+        until(lambda: sessions("wait_event = 'PgSleep'"))
+    finally:
+        stop.set()
+        work.join()
+    until(lambda: not sessions("wait_event = 'PgSleep'") and value("SELECT leased_until IS NULL FROM inbox.sequenced_message"))
 
 
 def test_a_callback_after_the_commit_has_no_deadline() -> None:

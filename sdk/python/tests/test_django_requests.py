@@ -15,7 +15,7 @@ from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox.django import Consumer
 
-from stacks import DEFAULT
+import stacks  # noqa: F401 # it configures Django
 from support import PATIENCE, fail_once, ledger, stored
 
 together = threading.Barrier(4)
@@ -48,7 +48,7 @@ urlpatterns = [path("<id>", webhook)]
 
 @fixture(autouse=True)
 def atomic_requests() -> Iterator[None]:
-    with patch.dict(DEFAULT, ATOMIC_REQUESTS=True):
+    with patch.dict(connections.settings["default"], ATOMIC_REQUESTS=True):
         yield
 
 

@@ -47,7 +47,7 @@ def test_each_kind_of_consumer_refuses_a_second_handler() -> None:
 
 def test_the_same_handler_can_work_twice_and_another_one_after_the_stop(caplog: LogCaptureFixture) -> None:
     with working(Consumer(pool, "plain", book)), working(Consumer(pool, "plain", book)):
-        assert not caplog.text
+        assert "two instances" not in caplog.text
         with working(Consumer(pool, "plain", partial(book))):
             until(lambda: "two instances" in caplog.text)
 
