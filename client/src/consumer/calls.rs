@@ -463,7 +463,7 @@ impl Consumer {
     where
         C: Connection<P>,
     {
-        inbox::install_in(connection.driver(), self.0.schema.as_deref()).await
+        inbox::install::install_in(connection.driver(), self.0.schema.as_deref()).await
     }
 }
 

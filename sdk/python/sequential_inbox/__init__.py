@@ -13,11 +13,12 @@ from ._signals import stop_on_signal
 __all__ = ["AsyncConsumer", "Consumer", "Message", "Outcome", "Permanent", "Postpone", "install", "stop_on_signal"]
 
 if TYPE_CHECKING:
-    from ._psycopg import AsyncConsumer, Consumer, install
+    from ._install import install
+    from ._psycopg import AsyncConsumer, Consumer
 else:
 
     def __getattr__(name: str) -> object:
         """Only these need psycopg 3. Django and SQLAlchemy can have another driver."""
         if name not in ("AsyncConsumer", "Consumer", "install"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module("._psycopg", __name__), name)
+        return getattr(import_module("._install" if name == "install" else "._psycopg", __name__), name)

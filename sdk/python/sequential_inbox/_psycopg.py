@@ -1,9 +1,8 @@
 """The consumers for psycopg's pools."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
-from importlib.resources import files
 from typing import Any, Self
 
 from psycopg import AsyncConnection, Connection, OperationalError
@@ -14,7 +13,7 @@ from ._consumers import Async, Blocking
 from ._deadline import Deadline
 from ._drivers.psycopg import Psycopg
 from ._message import Message
-from ._policy import Isolation, check_name
+from ._policy import Isolation
 from ._proxy import ConnectionProxy
 from ._transaction import Transaction
 from ._values import wrong_type
@@ -94,18 +93,6 @@ def can_drain(pool: object) -> bool:
     psycopg_pool can replace them all since version 3.3.
     """
     return hasattr(pool, "drain")
-
-
-def install(database: ConnectionPool[Any] | Connection[Any], schema: str = "inbox") -> None:
-    """Installs or upgrades the inbox, and leaves a newer one as it is. In an open transaction, you commit it."""
-    check_name("schema", schema)
-    if not isinstance(database, ConnectionPool | Connection):
-        raise wrong_type("database", "a ConnectionPool or a Connection of psycopg", database)
-    script = files("sequential_inbox").joinpath("inbox.sql").read_text(encoding="utf-8")
-    with nullcontext(database) if isinstance(database, Connection) else database.connection() as db, db.transaction():
-        db.execute("SELECT set_config('inbox_install.schema', %s, true)", [schema])
-        db.execute("SET LOCAL inbox_install.keep_newer = on")
-        db.execute(script)
 
 
 class PsycopgTransaction:

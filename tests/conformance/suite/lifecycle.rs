@@ -128,9 +128,11 @@ pub fn installs_into_any_schema_and_keeps_a_newer_inbox(example: Example, editio
     }
     let setting = ("INBOX_SCHEMA", ODD_SCHEMA);
     let run = &mut Run::with(database, example, setting);
-    let mut command = example.command(&run.database);
-    command.envs([setting]);
-    install_together(run, command);
+    if let Edition::InboxSql = edition {
+        let mut command = example.command(&run.database);
+        command.envs([setting]);
+        install_together(run, command);
+    }
 
     let messages = steps("plain", "odd-schema");
     run.plan(&messages[0], "raise", 1);
@@ -172,7 +174,7 @@ fn expect_install_to_change_nothing(run: &mut Run) {
     );
 }
 
-fn install(driver: &mut Driver) {
+pub fn install(driver: &mut Driver) {
     let answer = driver.ask("install", &Message::default());
     let answer = answer.as_deref().unwrap_or("the end of the driver");
     assert!(answer == "ok", "`install` was answered with {answer}");

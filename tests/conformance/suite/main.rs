@@ -27,6 +27,7 @@ mod run;
 mod server;
 mod services;
 mod spring_transactions;
+mod upgrades;
 mod values;
 mod work;
 

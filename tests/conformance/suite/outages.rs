@@ -73,10 +73,10 @@ pub fn put_repeats_on_another_connection(run: &mut Run, consumer: &str) {
 /// The server drops the handlers' connections, and then each one that writes to the inbox, until the leases have expired.
 pub fn gives_messages_back_after_an_outage(run: &mut Run) {
     run.execute(
-        "CREATE TABLE outage (); CREATE TABLE suspect (id text); CREATE SEQUENCE refusals;
+        "CREATE TABLE outage (); CREATE TABLE suspect (id text); CREATE SEQUENCE dropped;
          CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
          BEGIN
-             PERFORM nextval('public.refusals'), public.disconnect() FROM public.outage;
+             PERFORM nextval('public.dropped'), public.disconnect() FROM public.outage;
              INSERT INTO public.suspect SELECT NEW.idempotence_id WHERE NEW.leased_alone;
              RETURN NULL;
          END $$;
@@ -97,7 +97,7 @@ pub fn gives_messages_back_after_an_outage(run: &mut Run) {
         "SELECT max(leased_until) < now() FROM inbox.sequenced_message",
     );
     // On a slow machine, the leases can expire before each worker has noticed the outage.
-    until(run, "SELECT last_value >= 6 FROM refusals");
+    until(run, "SELECT last_value >= 6 FROM dropped");
     run.execute("DELETE FROM outage");
 
     work::expect(run, &messages);

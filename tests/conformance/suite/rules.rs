@@ -20,7 +20,7 @@ use crate::{
     report::{MANUAL, Report},
     run::Run,
     server::{Edition, cluster},
-    values, work,
+    upgrades, values, work,
 };
 
 /// A case that fails, or that ends the shared process, leaves a new process and a new database to the next one.
@@ -161,6 +161,8 @@ const CASES: &[Case] = cases! {
     37: Calls(batches::the_size_shrinks_after_a_slow_batch_or_a_failure, PLAIN) if AdaptiveBatches;
     37: Quick(batches::the_size_grows) if AdaptiveBatches;
     38: Quick(batches::workers_use_batches) if Batches;
+    39: Calls(upgrades::install_asks_for_the_version_first, PLAIN) if Complete;
+    39: Own(upgrades::install_tries_again);
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.

@@ -1,16 +1,10 @@
 package sequentialinbox;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import java.io.IOException;
-import java.io.UncheckedIOException;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
-import org.springframework.core.io.ClassPathResource;
 import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.jdbc.core.StatementCallback;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.util.Assert;
 
@@ -92,22 +86,7 @@ final class Database {
     }
 
     void install() {
-        var script = script();
-        transaction(session -> {
-            session.limit(null);
-            jdbc.queryForList("SELECT set_config('inbox_install.schema', ?, true),"
-                + " set_config('inbox_install.keep_newer', 'on', true)", schema);
-            // With execute(String), an error would quote the whole file.
-            return jdbc.execute((StatementCallback<Boolean>) statement -> statement.execute(script));
-        });
-    }
-
-    private static String script() {
-        try {
-            return new ClassPathResource("inbox.sql", Database.class).getContentAsString(UTF_8);
-        } catch (IOException error) {
-            throw new UncheckedIOException(error);
-        }
+        Installer.install(this, schema);
     }
 
     /** Throws only if the server says that the inbox is missing, and not during an outage. */

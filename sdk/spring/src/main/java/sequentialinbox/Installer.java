@@ -1,0 +1,73 @@
+package sequentialinbox;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.util.regex.Pattern;
+import org.springframework.core.io.ClassPathResource;
+import org.springframework.jdbc.core.StatementCallback;
+
+/** Installs or upgrades the inbox (W27, W39). */
+final class Installer {
+    /** Returns a row if the schema has this version or a newer one. Every role can read the catalog. */
+    private static final String IS_CURRENT = """
+        SELECT FROM pg_catalog.pg_namespace n
+        LEFT JOIN pg_catalog.pg_extension e ON e.extnamespace = n.oid AND e.extname = 'sequential_inbox'
+        LEFT JOIN pg_catalog.pg_proc p ON p.pronamespace = n.oid AND p.proname = 'inbox_version'
+        WHERE n.nspname = ? AND string_to_array(?, '.')::integer[] <= string_to_array(
+            substring(coalesce(e.extversion, pg_get_function_sqlbody(p.oid)) FROM '[0-9.]+'), '.')::integer[]""";
+    private static final String SETTINGS =
+        "SELECT set_config('inbox_install.schema', ?, true), set_config('inbox_install.keep_newer', 'on', true)";
+    /** The script's first line has it. */
+    private static final Pattern VERSION = Pattern.compile("[0-9.]+");
+
+    private static final int ATTEMPTS = 3;
+    /** Consumers have waited during the failed attempt, and now catch up. */
+    private static final long PAUSE_MILLIS = 5000;
+
+    private Installer() {}
+
+    static void install(Database database, String schema) {
+        for (int attempt = 1; ; attempt++) {
+            try {
+                installOnce(database, schema);
+                return;
+            } catch (RuntimeException error) {
+                if (attempt == ATTEMPTS || !Errors.hasSqlstate(error, "55P03", "40P01") || !pause()) throw error;
+            }
+        }
+    }
+
+    private static void installOnce(Database database, String schema) {
+        var script = script();
+        var version = VERSION.matcher(script).results().findFirst().orElseThrow().group();
+        var jdbc = database.jdbc();
+        database.transaction(session -> {
+            if (!jdbc.queryForList(IS_CURRENT, schema, version).isEmpty()) return null;
+            session.limit(null);
+            jdbc.queryForList(SETTINGS, schema);
+            // With execute(String), an error would quote the whole file.
+            return jdbc.execute((StatementCallback<Boolean>) statement -> statement.execute(script));
+        });
+    }
+
+    private static String script() {
+        try {
+            return new ClassPathResource("inbox.sql", Installer.class).getContentAsString(UTF_8);
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
+    }
+
+    /** Returns false if it was interrupted. */
+    private static boolean pause() {
+        try {
+            Thread.sleep(PAUSE_MILLIS);
+            return true;
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
+    }
+}
