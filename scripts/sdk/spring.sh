@@ -110,7 +110,7 @@ run_older_program() {
 }
 
 run_tests() {
-    local host=$PGHOST
+    local version host=$PGHOST
     [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
     folder=$(mktemp -d)
     database=sdk_spring_$$
@@ -120,8 +120,10 @@ run_tests() {
     follow_the_manual
     run_junit
     compile_older_programs
-    run_older_program 0.6.0 extension id
-    run_older_program 0.7.0 inbox.sql event-id
+    for version in "${versions[@]}"; do
+        run_older_program "$version" extension id
+        run_older_program "$version" inbox.sql event-id
+    done
 }
 
 case ${1:-} in
