@@ -5,6 +5,7 @@ mod gaps_and_history;
 mod ids;
 mod recipes;
 mod ring;
+mod runbook;
 mod skipped;
 mod snapshots;
 mod statistics;
