@@ -8,8 +8,9 @@ const billing = new Consumer(pool, "billing", async (db, message) => {
   await db.query("INSERT INTO ledger (message_id, context, payload) VALUES ($1, $2, $3)", values);
 });
 
+const workers = billing.work(4); // retries and waiting messages, until Ctrl-C or SIGTERM
 for (const id of ["evt-1", "evt-2", "evt-1"]) { // your broker: acknowledge each message when process() resolves
   await billing.process({ id, context: "order-4711", payloadText: '{"amount": 10}' });
 }
-await billing.work(4); // retries and waiting messages, until Ctrl-C or SIGTERM
+await workers;
 await pool.end();
