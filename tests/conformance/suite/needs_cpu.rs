@@ -1,30 +1,50 @@
 //! The tests that need spare CPU time. scripts/test.sh runs them when all others have ended.
 
-use crate::{
-    recovery::{batches_with_inbox_sql, process_with_inbox_sql, put_with_the_extension},
-    rules::quick_cases,
-};
+use std::sync::{PoisonError, RwLock};
+
+use crate::{driver::Example, recovery, rules};
+
+/// Tests of recovery measure their capacity, so they can share the machine. The quick cases need all of it.
+static MACHINE: RwLock<()> = RwLock::new(());
+
+fn alone(test: fn(Example), example: Example) {
+    let _all = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
+    test(example);
+}
+
+fn shared(test: fn(Example), example: Example) {
+    let _share = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+    test(example);
+}
 
 /// Makes tests such as `needs_cpu::spring::put_with_the_extension`.
 macro_rules! tests {
     ($($name:ident: $example:ident => $($test:ident),+;)*) => {$(
-        mod $name {$(
+        mod $name {
+            use super::{Example, alone, recovery, rules, shared};
+
             #[test]
-            fn $test() {
-                super::$test(crate::Example::$example);
+            fn quick_cases() {
+                alone(rules::quick_cases, Example::$example);
             }
-        )+}
+            $(
+                #[test]
+                fn $test() {
+                    shared(recovery::$test, Example::$example);
+                }
+            )+
+        }
     )*};
 }
 
 // Python's consumers share their rules, so fewer tests of recovery cover what differs: how they get a connection.
 tests! {
-    psycopg: Psycopg => quick_cases, process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
-    asyncio: Asyncio => quick_cases, process_with_inbox_sql;
-    django: Django => quick_cases, process_with_inbox_sql;
-    sqlalchemy: Sqlalchemy => quick_cases, put_with_the_extension;
-    sqlalchemy_sync: SqlalchemySync => quick_cases, process_with_inbox_sql;
-    typescript: Typescript => quick_cases, process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
-    spring: Spring => quick_cases, process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
-    rust_or_yours: RustOrYours => quick_cases, process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
+    psycopg: Psycopg => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
+    asyncio: Asyncio => process_with_inbox_sql;
+    django: Django => process_with_inbox_sql;
+    sqlalchemy: Sqlalchemy => put_with_the_extension;
+    sqlalchemy_sync: SqlalchemySync => process_with_inbox_sql;
+    typescript: Typescript => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
+    spring: Spring => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
+    rust_or_yours: RustOrYours => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
 }
