@@ -34,7 +34,11 @@ final class Installer {
                 installOnce(database, schema);
                 return;
             } catch (RuntimeException error) {
-                if (attempt == ATTEMPTS || !Errors.hasSqlstate(error, "55P03", "40P01") || !pause()) throw error;
+                if (attempt == ATTEMPTS || !Errors.hasSqlstate(error, "55P03", "40P01")) throw error;
+                if (!Time.sleep(PAUSE_MILLIS)) {
+                    Thread.currentThread().interrupt();
+                    throw error;
+                }
             }
         }
     }
@@ -57,17 +61,6 @@ final class Installer {
             return new ClassPathResource("inbox.sql", Installer.class).getContentAsString(UTF_8);
         } catch (IOException error) {
             throw new UncheckedIOException(error);
-        }
-    }
-
-    /** Returns false if it was interrupted. */
-    private static boolean pause() {
-        try {
-            Thread.sleep(PAUSE_MILLIS);
-            return true;
-        } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-            return false;
         }
     }
 }

@@ -65,7 +65,7 @@ final class Listeners {
                         throw error;
                     }
                     log.warn("{}, and its listener waits", reason);
-                    isInterrupted |= pause();
+                    isInterrupted |= !Time.sleep(PAUSE_MILLIS);
                 }
             }
         } finally {
@@ -82,15 +82,5 @@ final class Listeners {
     private static boolean isRabbitListener() {
         return StackWalker.getInstance().walk(frames -> frames.map(StackWalker.StackFrame::getClassName)
             .anyMatch(it -> it.startsWith("org.springframework.amqp.") && it.contains(".listener.")));
-    }
-
-    /** Returns whether it was interrupted. */
-    private static boolean pause() {
-        try {
-            Thread.sleep(PAUSE_MILLIS);
-            return false;
-        } catch (InterruptedException interrupted) {
-            return true;
-        }
     }
 }

@@ -11,4 +11,14 @@ final class Time {
     static long since(long start) {
         return now() - start;
     }
+
+    /** Returns false if it was interrupted. The caller must then set the thread's interrupt status again. */
+    static boolean sleep(long millis) {
+        try {
+            Thread.sleep(millis);
+            return true;
+        } catch (InterruptedException interrupted) {
+            return false;
+        }
+    }
 }
