@@ -1,6 +1,6 @@
 //! Each limit in `docs/reference.md`: just below it, just above it and far above it, with little time and memory.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use inbox_test_support::{
     Database,
@@ -13,8 +13,11 @@ const INSTALL: [&str; 2] = [
     include_str!("../../client/inbox.sql"),
 ];
 
-/// How long a call may take on a busy machine.
-const TIMEOUT: &str = "SET statement_timeout = '30s'";
+/// How much CPU time a session may take. Unlike the time on the clock, it does not depend on what else is running.
+const CPU_TIME: Duration = Duration::from_secs(20);
+
+/// Ends a call that would otherwise keep the test waiting.
+const TIMEOUT: &str = "SET statement_timeout = '10min'";
 
 /// How much memory a session may take, in kilobytes. The largest values take half of it before the inbox sees them.
 const MEMORY: u64 = 600_000;
@@ -158,7 +161,11 @@ fn call(database: &Database, limit: &Limit, size: u64) -> Option<String> {
     session.run(TIMEOUT);
     let call = limit.call.replace("{n}", &size.to_string());
     let result = session.query(&call, &[]);
-    let status = fs::read_to_string(format!("/proc/{}/status", session.pid())).unwrap();
+    let read = |file| fs::read_to_string(format!("/proc/{}/{file}", session.pid())).unwrap();
+    let nanoseconds = read("schedstat").split(' ').next().unwrap().parse();
+    let cpu_time = Duration::from_nanos(nanoseconds.unwrap());
+    assert!(cpu_time < CPU_TIME, "{cpu_time:?}: {call}");
+    let status = read("status");
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let peak = peak.unwrap().trim_end_matches("kB").trim();
     assert!(peak.parse::<u64>().unwrap() < MEMORY, "{peak} kB: {call}");
