@@ -11798,13 +11798,12 @@ END $$;
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.
 DO $$
 DECLARE
-    -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
-        _inbox_insert_new_claims, _inbox_insert_plain_claims}';
-    listed  record;
+    listed record;
 BEGIN
+    -- Citus has no generic plan for INSERT ... SELECT.
     IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
-        FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o WHERE o.name = ANY (inserts) LOOP
+        FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o JOIN pg_proc p ON p.oid = o.id
+            WHERE o.kind = 'FUNCTION' AND p.prosrc ~ 'INSERT INTO [^;]*SELECT' LOOP
             EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
         END LOOP;
     END IF;
