@@ -82,8 +82,9 @@ impl Citus {
             .args(["--no-psqlrc", "--file", upgrade]);
         let output = psql.output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        // Every rotation is due.
+        // Every rotation is due. The ring also keeps the retention of the load's stream.
         session.run("UPDATE inbox_setting SET value = '0' WHERE name = 'claim_retention'");
+        session.run("UPDATE sequence_type SET retention = '1 microsecond'");
         self
     }
 
@@ -106,13 +107,29 @@ fn g1_g5_g6_the_sql_tests_pass() {
         .execute("ALTER DATABASE postgres SET citus.allow_nested_distributed_execution = on");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in [
-        "setup", "claims", "declare", "failures", "operator", "position", "receive", "protocol",
+        "setup",
+        "claims",
+        "declare",
+        "failures",
+        "operator",
+        "position",
+        "receive",
+        "protocol",
         "batches",
+        "batch_new",
+        "batch_stored",
+        "attempts",
+        "gaps",
+        "lines",
+        "pauses",
+        "resends",
+        "turns",
     ] {
         let mut psql = citus.servers[0].command("psql");
         psql.args(["--no-psqlrc", "--quiet", "--echo-all", "--file"])
             .arg(folder.join(format!("pg_regress/sql/{name}.sql")))
             .env("INBOX_SQL", folder.join("../client/inbox.sql"))
+            .env("PG_ABS_SRCDIR", folder.join("pg_regress"))
             .envs([("PGTZ", "PST8PDT"), ("PGDATESTYLE", "Postgres, MDY")])
             .env("PGOPTIONS", "-c intervalstyle=postgres_verbose");
         let output = psql.output().unwrap();
