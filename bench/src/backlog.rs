@@ -22,9 +22,9 @@ const FILL: &str = "
     INSERT INTO sequenced_message
         (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at)
     SELECT CASE name WHEN 'steps' THEN 'second' ELSE 'entry' END, context_id, id, next_position + 1,
-        CASE WHEN id % 150000 < 50000 THEN 'WAITING' ELSE 'FAILED' END,
-        CASE WHEN id % 150000 >= 50000 AND id % 2 = 0 THEN now() + interval '1 year' END
-    FROM sequence_instance WHERE id % 150000 < 55000;
+        CASE WHEN n <= 50000 THEN 'WAITING' ELSE 'FAILED' END,
+        CASE WHEN n > 50000 AND n % 2 = 0 THEN now() + interval '1 year' END
+    FROM sequence_instance, CAST(split_part(context_id, ' ', 2) AS integer) AS n WHERE n <= 55000;
     INSERT INTO sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id)
     SELECT message_type, idempotence_id, sequence_instance_id
     FROM sequenced_message WHERE state = 'WAITING';

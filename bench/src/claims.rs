@@ -25,7 +25,8 @@ const BATCH: u32 = 100;
 pub(crate) fn single(server: &Server) -> anyhow::Result<String> {
     let compare = |comparison: Comparison<'_>, inbox, other| {
         let run = |statement| {
-            let script = format!("{NEW_ID}\\set instance random(1, {INSTANCES})\n{statement}\n");
+            let script =
+                format!("{NEW_ID}\\set instance random(1, {INSTANCES}) * 2 - 1\n{statement}\n");
             server.pgbench(&script, comparison.clients, 1)
         };
         comparison.run(server, [&mut || run(inbox), &mut || run(other)])

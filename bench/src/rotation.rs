@@ -8,6 +8,9 @@ use crate::{
 };
 
 pub(crate) fn expired_claims(server: &Server) -> anyhow::Result<String> {
+    // In the shared database, the streams of other benchmarks would keep the ring from rotating.
+    let server = &Server::start(server.is_quick, Vec::new(), server.duration)?;
+    server.store_claims()?;
     let mut session = server.connect()?;
     session.execute("CREATE TABLE expired (LIKE inbox_claim_0 INCLUDING ALL)")?;
     let ids = server.stored_ids(1_000_000);

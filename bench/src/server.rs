@@ -15,7 +15,7 @@ use crate::link::Link;
 /// Draws a new message id in a script for pgbench.
 pub(crate) const NEW_ID: &str = "\\set id random(1000000000000000000, 8999999999999999999)\n";
 
-/// The number of sequence instances for which messages arrive.
+/// The number of sequence instances for which messages arrive. They have the first odd numbers as ids.
 pub(crate) const INSTANCES: u32 = 10_000;
 
 pub(crate) struct Server {
@@ -96,7 +96,7 @@ impl Server {
             "INSERT INTO one_table (consumer, message_id) SELECT 'billing', id FROM {ids};
              INSERT INTO sequential_inbox_idempotence
                  (message_type, idempotence_id, sequence_instance_id)
-             SELECT 'order.placed', id, 1 + number % {INSTANCES} FROM {ids};
+             SELECT 'order.placed', id, 1 + number % {INSTANCES} * 2 FROM {ids};
              RESET sequential_inbox.claim_retention;
              SELECT inbox_housekeeping()"
         ))?;
