@@ -18,6 +18,7 @@ built=$target/sdk/spring
 jar=sequential-inbox-spring-boot-starter-$(project_version).jar
 versions=(0.6.0 0.7.0)
 programs=(tests/conformance/drivers/SpringDriver.java tests/broker/spring/Mixed.java)
+boot4_programs=(bench/spring/Bench.java tests/suite/install/CleanAndMigrate.java)
 
 compile() { javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -parameters -Werror "$@"; }
 
@@ -36,12 +37,12 @@ END
     mv examples/spring/target/dependency boot4/jars
     mv examples/spring/target/classes boot4/classes
     compile -nowarn -cp 'boot3/jars/*' -d boot3/classes "${programs[@]}"
-    compile -Xlint:all -cp 'boot4/jars/*' -d boot4/classes "${programs[@]}" bench/spring/Bench.java
+    compile -Xlint:all -cp 'boot4/jars/*' -d boot4/classes "${programs[@]}" "${boot4_programs[@]}"
 }
 
 build() {
     build_in "$built" build_all sdk/spring/{pom.xml,src/main,LICENSE-*} client/inbox.sql examples/spring/{pom.xml,src} \
-        tests/broker/spring/boot3.xml "${programs[@]}" bench/spring
+        tests/broker/spring/boot3.xml "${programs[@]}" "${boot4_programs[@]}"
 }
 
 # Error Prone is a plugin of javac, and uses its internals. A message has its payload as an array.
@@ -95,12 +96,32 @@ follow_the_manual() (
 
 drop_database() { on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null; }
 
+create_database() {
+    drop_database
+    on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
+}
+
+clean_and_migrate() {
+    java -XX:TieredStopAtLevel=1 -cp "$built/boot4/classes:$built/boot4/jars/*" CleanAndMigrate \
+        "jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" >log 2>&1 || fail "$(tail -n 60 log)"
+}
+
+# Flyway's `clean` leaves the inbox in its schema, so the first migration then meets the version of the last one.
+reset_with_flyway() {
+    create_database
+    clean_and_migrate
+    sed "s/$(project_version)/99.0.0/g" "$root/client/inbox.sql" |
+        on_database "$database" --output=/dev/null --command="SET inbox_install.schema = 'inbox'" --file=-
+    clean_and_migrate
+    on_database "$database" --tuples-only --no-align --command='SELECT inbox.inbox_version()' | diff <(say 99.0.0) -
+    say "ok spring: Flyway's clean, then migrate, on a newer inbox"
+}
+
 # run_older_program VERSION EDITION HEADER: shows its log only if it fails.
 run_older_program() {
     local install=(--command="SET inbox_install.schema = 'inbox'" --file="$root/client/inbox.sql")
     [ "$2" != extension ] || install=(--command="CREATE SCHEMA inbox; CREATE EXTENSION $extension SCHEMA inbox")
-    drop_database
-    on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
+    create_database
     on_database "$database" --output=/dev/null "${install[@]}" --file="$1/setup.sql"
     timeout 600 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$1:$built/boot4/jars/*" shop.Run \
         --spring.datasource.url="jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" --inbox.id-header="$3" \
@@ -119,6 +140,7 @@ run_tests() {
     install_like_a_user
     follow_the_manual
     run_junit
+    reset_with_flyway
     compile_older_programs
     for version in "${versions[@]}"; do
         run_older_program "$version" extension id
