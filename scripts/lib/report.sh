@@ -6,6 +6,12 @@ logs=$target/test/$feature
 rm -rf "$logs"
 mkdir -p "$logs"
 
+# excerpt LOG: its first panics, which a backtrace would push out of sight, and its end.
+excerpt() {
+    grep --max-count=5 --after-context=3 ' panicked at ' "$1" | cut -c -500 || true
+    tail -n 20 "$1"
+}
+
 # run NAME COMMAND…: runs a check or a suite, and counts the tests that it reports.
 run() {
     local name=$1 log=$logs/${1//[ \/]/-}.log status=0 ok bad
@@ -20,7 +26,7 @@ run() {
         bad=1
     fi
     say "$ok $bad" >>"$logs/counts"
-    [ "$bad" = 0 ] || { say "FAILED: $name" && tail -n 20 "$log" | sed 's/^/    /'; } >>"$logs/problems"
+    [ "$bad" = 0 ] || { say "FAILED: $name" && excerpt "$log" | sed 's/^/    /'; } >>"$logs/problems"
     say "$name: $((SECONDS - start)) s"
     printf '%5d to %5d s  %s\n' "$start" "$SECONDS" "$name" >>"$logs/times"
 }
