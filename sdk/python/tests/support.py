@@ -1,5 +1,6 @@
 """What the tests share. It uses psycopg2, so that those of Django and SQLAlchemy can run without psycopg 3."""
 
+import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -106,7 +107,13 @@ def disconnect(application: str) -> None:
 
 def check_deadline(poll: Callable[[], object], can_cancel: bool = True) -> None:
     """A poll that waits for a lock must fail, and leave no session waiting. The next one must get a working connection."""
-    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1):
+
+    def late_shutdown(connection: socket.socket, how: int) -> None:
+        time.sleep(0.3)  # lets a cancel that is already on its way arrive first
+        shutdown(connection, how)
+
+    shutdown, late = socket.socket.shutdown, patch("socket.socket.shutdown", late_shutdown)
+    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1), late:
         db.cursor().execute("LOCK inbox.sequenced_message")
         with raises(Exception, match="cancel|closed|lost|EOF"):
             poll()

@@ -26,7 +26,11 @@ class Driver(Protocol):
         """Returns false if the driver knows that the transaction has ended or failed."""
 
     def cut(self) -> None:
-        """Makes the running statement fail, and the pool discard the connection. It waits for nothing, in any thread."""
+        """Makes the running statement fail, and the pool discard the connection. It waits for nothing, in any thread.
+
+        It shuts the socket down before it cancels. Otherwise the rollback could still succeed, and the pool would
+        keep a dead connection.
+        """
 
     async def disconnect(self) -> None:
         """Prepares the ORM's close() of a connection that another thread or task may be using."""

@@ -38,8 +38,8 @@ class Asyncpg:
                 await asyncio.wait_for(send(loop=loop, addr=self.db._addr, params=self.db._params, **keys), CANCEL_SECONDS)
 
         protocol = self.db._protocol  # the connection forgets it when it is closed
-        threading.Thread(target=asyncio.run, args=[cancel()], daemon=True).start()
         shut_down(self.db._transport.get_extra_info("socket").fileno())
+        threading.Thread(target=asyncio.run, args=[cancel()], daemon=True).start()
 
     async def disconnect(self) -> None:
         """asyncpg cancels the statement when it is closed."""

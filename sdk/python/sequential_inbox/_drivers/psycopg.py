@@ -51,9 +51,12 @@ class Psycopg:
         return self.db.pgconn.transaction_status == TransactionStatus.INTRANS
 
     def cut(self) -> None:
+        request = None
         with suppress(Error):  # libpq before version 17 cannot do it
-            threading.Thread(target=send_cancel, args=[self.db.pgconn.cancel_conn()], daemon=True).start()
+            request = self.db.pgconn.cancel_conn()
         shut_down(self.db.fileno())
+        if request is not None:
+            threading.Thread(target=send_cancel, args=[request], daemon=True).start()
 
     async def disconnect(self) -> None:
         db = self.db
