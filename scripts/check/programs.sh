@@ -71,7 +71,8 @@ check_0_5() {
     say "ok 0.5.0 $1"
 }
 
-# check_0_6 NAME INSTALL COMMAND…: the same for the programs since 0.6.0. They must end at SIGTERM.
+# check_0_6 NAME INSTALL COMMAND…: the same for the programs since 0.6.0. They must end at SIGTERM. Some assert
+# what each call returns, so this check never touches their inbox.
 check_0_6() {
     create_database
     on_database "$database" --output=/dev/null --command='CREATE SCHEMA inbox; SET search_path = inbox' "$2" \
@@ -80,8 +81,6 @@ check_0_6() {
     running=$!
     until [ "$(value 'SELECT count(*) >= 2 FROM ledger')" = t ]; do
         kill -0 "$running" 2>/dev/null || fail "$1 has ended: $(tail -n 20 "$log")"
-        value "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE next_attempt_at > now() AND state = 'FAILED'
-               AND EXISTS (SELECT FROM inbox.inbox_messages HAVING count(*) = 2)"
         sleep 0.2
     done
     kill "$running"

@@ -3,6 +3,8 @@
 //!
 //! It needs the schema of the program for 0.5.0, in which the first INSERT into the ledger fails.
 
+use std::time::Duration;
+
 use sequential_inbox::{Consumer, HandlerError, HandlerFuture, Message, Status};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_postgres::{Client, NoTls, Transaction};
@@ -68,8 +70,7 @@ async fn audit() -> Result<(), HandlerError> {
     let (outcome, cancelled) = tokio::join!(processing, other.batch_execute(&cancel));
     cancelled?;
     assert_eq!(outcome?.status, Status::Postponed);
-    // The check expects only the messages of billing to be stored.
-    Ok(client.batch_execute("SELECT inbox.inbox_reset()").await?)
+    Ok(())
 }
 
 #[tokio::main]
@@ -78,6 +79,7 @@ async fn main() -> Result<(), HandlerError> {
     audit().await?;
 
     let billing = Consumer::new("billing").in_schema("inbox");
+    let billing = billing.retry_after(Duration::from_secs(3600));
     let billing = billing.stop_with(stop.clone());
     let mut client = connect().await?;
     for id in ["evt-1", "evt-2", "evt-1"] {
@@ -87,6 +89,10 @@ async fn main() -> Result<(), HandlerError> {
             Err(error) => assert!(error.is_stored()),
         }
     }
+    // Only now, because the redelivery would have taken a retry that is due.
+    let retry = "SELECT inbox.inbox_retry(id) FROM inbox.inbox_messages
+                 WHERE idempotence_id = 'evt-1'";
+    client.batch_execute(retry).await?;
     tokio::spawn(async move {
         sigterm.recv().await;
         stop.cancel();
