@@ -56,7 +56,7 @@ class Bench {
         this.producer = producer;
         Inbox.Handler handler = it -> handle(it.key(), it.payload());
         single = inbox.consumer("single", handler).work(1);
-        batches = inbox.consumer("batches", Inbox.Policy.DEFAULT.withBatchSize(BATCH_SIZE), handler).work(1);
+        batches = inbox.consumer("batches", handler).withBatchSize(BATCH_SIZE).work(1);
     }
 
     public static void main(String[] arguments) throws Exception {

@@ -44,7 +44,10 @@
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
         <version>3.16.0</version>
-        <configuration><testExcludes><exclude>${uncompiled}</exclude></testExcludes></configuration>
+        <configuration>
+          <parameters>true</parameters>
+          <testExcludes><exclude>${uncompiled}</exclude></testExcludes>
+        </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>

@@ -34,7 +34,7 @@ class Mixed {
     Mixed(Inbox inbox, JdbcTemplate jdbc, EntityManagerFactory entities,
             @Value("${batches:false}") boolean hasBatches) {
         var jpa = SharedEntityManagerCreator.createSharedEntityManager(entities);
-        consumer = inbox.consumer("orders", POLICY.withBatchSize(hasBatches ? 50 : 1), message -> {
+        consumer = inbox.consumer("orders", POLICY, message -> {
             traceTransaction(message);
             int sku = message.parse(bytes -> Integer.valueOf(new String(bytes, UTF_8).replaceAll("\\D", "")));
             jpa.createNativeQuery("INSERT INTO reservation (message_id, order_id, sku) VALUES (?, ?, ?)")
@@ -44,7 +44,7 @@ class Mixed {
             trace(message, luck < 2 ? "fails" : luck < 4 ? "postpones" : "is handled");
             if (luck < 2) throw new IOException("503");
             if (luck < 4) throw new Inbox.Postpone(Duration.ofMillis(500));
-        }).work(4);
+        }).withBatchSize(hasBatches ? 50 : 1).work(4);
     }
 
     public static void main(String[] arguments) {

@@ -65,8 +65,7 @@ import sequentialinbox.InboxAutoConfiguration;
  * JPA's if the environment variable JPA is set. ../suite/spring_transactions.rs has a command and faults of its own.
  */
 final class SpringDriver {
-    private static final Inbox.Policy USUAL = withOptions(Inbox.Policy.DEFAULT);
-    private static final Inbox.Policy WORKER = withOptions(new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5)));
+    private static final Inbox.Policy WORKER = new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5));
 
     record BeforeCommit(Runnable work) {}
 
@@ -146,11 +145,12 @@ final class SpringDriver {
         manager = beans.getBean(AbstractPlatformTransactionManager.class);
     }
 
-    private static Inbox.Policy withOptions(Inbox.Policy base) {
-        return new Inbox.Policy(base.maxAttempts(), base.backoff(), base.lease(), seconds("INBOX_TIMEOUT").orElse(null))
+    private Inbox.Consumer newConsumer(String name, Inbox.Policy base) {
+        var policy = new Inbox.Policy(base.maxAttempts(), base.backoff(), base.lease(), seconds("INBOX_TIMEOUT").orElse(null));
+        var consumer = inbox.consumer(name, policy, it -> handle(name, it))
             .withShutdownTimeout(seconds("INBOX_SHUTDOWN_TIMEOUT").orElse(null))
-            .withPollInterval(seconds("INBOX_POLL_INTERVAL").orElse(base.pollInterval()))
             .withBatchSize(Integer.parseInt(System.getenv().getOrDefault("INBOX_BATCH_SIZE", "1")));
+        return seconds("INBOX_POLL_INTERVAL").map(consumer::withPollInterval).orElse(consumer);
     }
 
     private static Optional<Duration> seconds(String variable) {
@@ -214,7 +214,7 @@ final class SpringDriver {
             case "queue", "queue_text" -> queue.add(message);
             case "put" -> consumer(name).put(message);
             case "drain" -> consumer(name).drain();
-            case "work" -> consumers.put(name, inbox.consumer(name, WORKER, it -> handle(name, it)).work(3));
+            case "work" -> consumers.put(name, newConsumer(name, WORKER).work(3));
             case "release" -> {
                 var waiting = release;
                 release = new CountDownLatch(1);
@@ -229,7 +229,7 @@ final class SpringDriver {
     }
 
     private Inbox.Consumer consumer(String name) {
-        return consumers.computeIfAbsent(name, key -> inbox.consumer(name, USUAL, it -> handle(name, it)));
+        return consumers.computeIfAbsent(name, key -> newConsumer(name, Inbox.Policy.DEFAULT));
     }
 
     private void handle(String name, Inbox.Message m) throws Exception {

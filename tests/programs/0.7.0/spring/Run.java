@@ -4,10 +4,12 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
 import java.io.PrintStream;
+import java.lang.reflect.RecordComponent;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.springframework.boot.SpringApplication;
@@ -91,6 +93,10 @@ class Run {
         var usual = Policy.DEFAULT;
         RESULTS.println(usual.maxAttempts() + " " + usual.backoff() + " " + usual.lease() + " " + usual.timeout());
         RESULTS.println(usual.equals(new Policy(usual.maxAttempts(), usual.backoff(), usual.lease())));
+        // A record pattern and a JSON mapper both depend on the exact components.
+        for (var type : List.of(Policy.class, Message.class)) {
+            RESULTS.println(Stream.of(type.getRecordComponents()).map(RecordComponent::getName).toList());
+        }
     }
 
     private void fail() {

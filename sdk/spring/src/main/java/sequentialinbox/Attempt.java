@@ -89,7 +89,7 @@ final class Attempt implements TransactionSynchronization {
     /** The owner is null outside of work. Throws CancellationException if it cancels the attempt. */
     Result run(Owner owner) {
         if (owner != null) owner.onStart(this);
-        var canBeCancelled = owner != null && calls.policy().shutdownTimeout() != null;
+        var canBeCancelled = owner != null && calls.options().shutdownTimeout() != null;
         if (calls.policy().timeout() == null && !canBeCancelled) return transact();
         THREADS.execute(() -> report(transact()));
         return watch(calls.policy().timeout(), owner);
@@ -134,7 +134,7 @@ final class Attempt implements TransactionSynchronization {
     private void handleAll(TransactionStatus transaction) {
         try {
             session.limit(null);
-            var level = calls.policy().isolation();
+            var level = calls.options().isolation();
             // For a transaction manager that validates the methods that join.
             if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
             commit = Commit.register(

@@ -16,8 +16,8 @@ final class Backpressure {
     /** Workers that finish nothing are stuck, and waiting would not help them. */
     private long appliesUntil = Long.MIN_VALUE;
 
-    Backpressure(Inbox.Policy policy, BooleanSupplier areWorkersBusy) {
-        mostCredits = Math.max(100, 2 * policy.batchSize());
+    Backpressure(Options options, BooleanSupplier areWorkersBusy) {
+        mostCredits = Math.max(100, 2 * options.batchSize());
         this.areWorkersBusy = areWorkersBusy;
     }
 

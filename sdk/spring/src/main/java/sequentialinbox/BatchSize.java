@@ -11,18 +11,18 @@ final class BatchSize {
     private final int most;
     private int hundredths;
 
-    private BatchSize(int hundredths, Inbox.Policy policy) {
-        most = policy.batchSize() * 100;
+    private BatchSize(int hundredths, Options options) {
+        most = options.batchSize() * 100;
         set(hundredths);
     }
 
-    static BatchSize forBroker(Inbox.Policy policy) {
-        return new BatchSize(SMALLEST * 100, policy);
+    static BatchSize forBroker(Options options) {
+        return new BatchSize(SMALLEST * 100, options);
     }
 
     /** Workers first see ten fast handlers, so that slow ones are spread over all of them. */
-    static BatchSize forWorkers(Inbox.Policy policy) {
-        return new BatchSize(SMALLEST * 100 - 10, policy);
+    static BatchSize forWorkers(Options options) {
+        return new BatchSize(SMALLEST * 100 - 10, options);
     }
 
     /** Returns 1 instead of a size that is too small for a batch. */

@@ -16,7 +16,7 @@ import org.springframework.transaction.annotation.Isolation;
 import sequentialinbox.Inbox.Message;
 
 /** The SQL calls of one consumer. All but the takes, done and putInTransaction have their own transaction. */
-record Calls(Database database, String consumer, Inbox.Policy policy) {
+record Calls(Database database, String consumer, Inbox.Policy policy, Options options) {
     /** Which messages a take has given out, and in which database, since a DataSource can route to several (W21). */
     record Taken(List<Boolean> flags, String place) {}
 
@@ -63,7 +63,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy) {
 
     /** It travels with the first statement. Spring would need three round trips, and would change the whole session. */
     private String setIsolation() {
-        var level = policy.isolation();
+        var level = options.isolation();
         return level == Isolation.DEFAULT ? "" : "SET TRANSACTION ISOLATION LEVEL " + level.name().replace('_', ' ') + "; ";
     }
 

@@ -5,6 +5,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
 import java.util.function.Supplier;
+import java.util.function.UnaryOperator;
 import javax.sql.DataSource;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.springframework.beans.factory.BeanFactory;
@@ -110,25 +111,15 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     }
 
     /**
-     * How a consumer works, and how its failures are retried.
+     * How failures are retried.
      *
      * @param maxAttempts after so many failures, a message becomes a dead letter
      * @param backoff the time until the first retry, which doubles with each failure
      * @param lease how long a polled message waits after a crash
      * @param timeout after this time, a handler is interrupted and counts as failed; null means never. With a timeout,
      *     the handler runs in a thread of its own.
-     * @param shutdownTimeout this long after the application begins to stop, the workers' handlers are interrupted, and
-     *     their messages are given back without using an attempt; null, the default, means never
-     * @param pollInterval the longest wait between the polls of idle workers, by default a second. A longer one lets a
-     *     serverless database sleep.
-     * @param batchSize how many messages may share a transaction, by default 1. More are faster, but a message's failure
-     *     then repeats the handlers before it.
-     * @param isolation the level of the handlers' transactions, by default the connection's own. A
-     *     {@code @Transactional} method that joins one cannot change it.
      */
-    public record Policy(
-            int maxAttempts, Duration backoff, Duration lease, Duration timeout, Duration shutdownTimeout,
-            Duration pollInterval, int batchSize, Isolation isolation) {
+    public record Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
         public static final Policy DEFAULT = new Policy(10, Duration.ofSeconds(10), Duration.ofSeconds(30));
 
         public Policy {
@@ -137,39 +128,13 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
             Assert.isTrue(isDelay(lease), "the lease must be between 0 and 1,000 years");
             Assert.isTrue(timeout == null || (isDelay(timeout) && !timeout.isZero()),
                 "the timeout must be more than 0, and at most 1,000 years");
-            Assert.isTrue(shutdownTimeout == null || isDelay(shutdownTimeout),
-                "the shutdownTimeout must be between 0 and 1,000 years");
-            Assert.isTrue(isDelay(pollInterval) && !pollInterval.isZero(),
-                "the pollInterval must be more than 0, and at most 1,000 years");
-            Assert.isTrue(batchSize >= 1 && batchSize <= Calls.MAX_MESSAGES, "the batchSize must be between 1 and 10,000");
-            Assert.notNull(isolation, "the isolation must not be null");
-        }
-
-        public Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
-            this(maxAttempts, backoff, lease, timeout, null, Duration.ofSeconds(1), 1, Isolation.DEFAULT);
         }
 
         public Policy(int maxAttempts, Duration backoff, Duration lease) {
             this(maxAttempts, backoff, lease, null);
         }
 
-        public Policy withShutdownTimeout(Duration shutdownTimeout) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
-        }
-
-        public Policy withPollInterval(Duration pollInterval) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
-        }
-
-        public Policy withBatchSize(int batchSize) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
-        }
-
-        public Policy withIsolation(Isolation isolation) {
-            return new Policy(maxAttempts, backoff, lease, timeout, shutdownTimeout, pollInterval, batchSize, isolation);
-        }
-
-        private static boolean isDelay(Duration time) {
+        static boolean isDelay(Duration time) {
             return time != null && !time.isNegative() && time.compareTo(MAX_DELAY) <= 0;
         }
     }
@@ -257,7 +222,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         var routing = DataSourceUnwrapper.unwrap(database.transactions().dataSource(), AbstractRoutingDataSource.class);
         Assert.isTrue(routing == null || policy.timeout() == null, "with a timeout, a handler runs in another thread,"
             + " where a routing DataSource may choose another database: remove the timeout, or use an Inbox for each database");
-        return new Consumer(new Processor(new Calls(database, name, policy), handler, running, telemetry));
+        return new Consumer(new Calls(database, name, policy, Options.DEFAULT), handler);
     }
 
     private <T> T inOwnTransaction(Delivery delivery, Supplier<T> call) {
@@ -265,14 +230,56 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         return listeners.withoutSkipping(delivery, call);
     }
 
-    /** A handler with its name and policy. All methods are thread-safe. */
+    /**
+     * A handler with its name and policy. All methods are thread-safe. Those that begin with "with" return a copy, and
+     * must be called before {@link #work}.
+     */
     public final class Consumer {
         private final Processor processor;
         private final Batches batches;
 
-        private Consumer(Processor processor) {
-            this.processor = processor;
-            batches = new Batches(processor, BatchSize.forBroker(processor.calls().policy()), null);
+        private Consumer(Calls calls, Handler handler) {
+            processor = new Processor(calls, handler, running, telemetry);
+            batches = new Batches(processor, BatchSize.forBroker(calls.options()), null);
+        }
+
+        /**
+         * How many messages may share a transaction, by default 1. More are faster, but a message's failure then repeats
+         * the handlers before it.
+         */
+        public Consumer withBatchSize(int batchSize) {
+            return copy(it -> new Options(batchSize, it.isolation(), it.pollInterval(), it.shutdownTimeout()));
+        }
+
+        /**
+         * The level of the handlers' transactions, by default the connection's own. A {@code @Transactional} method that
+         * joins one cannot change it.
+         */
+        public Consumer withIsolation(Isolation isolation) {
+            return copy(it -> new Options(it.batchSize(), isolation, it.pollInterval(), it.shutdownTimeout()));
+        }
+
+        /**
+         * The longest wait between the polls of idle workers, by default a second. A longer one lets a serverless database
+         * sleep.
+         */
+        public Consumer withPollInterval(Duration pollInterval) {
+            return copy(it -> new Options(it.batchSize(), it.isolation(), pollInterval, it.shutdownTimeout()));
+        }
+
+        /**
+         * This long after the application begins to stop, the workers' handlers are interrupted, and their messages are
+         * given back without using an attempt. Null, the default, means never.
+         */
+        public Consumer withShutdownTimeout(Duration shutdownTimeout) {
+            return copy(it -> new Options(it.batchSize(), it.isolation(), it.pollInterval(), shutdownTimeout));
+        }
+
+        private Consumer copy(UnaryOperator<Options> change) {
+            Assert.state(!workers.has(processor), "set the options before work(), or the workers would run without them");
+            var calls = processor.calls();
+            var options = change.apply(calls.options());
+            return new Consumer(new Calls(database, calls.consumer(), calls.policy(), options), processor.handler());
         }
 
         /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
@@ -284,7 +291,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * Returns what {@link #process} would return for each message in turn, but lets up to the policy's batchSize of
+         * Returns what {@link #process} would return for each message in turn, but lets up to {@link #withBatchSize} of
          * them share a transaction. Acknowledge all if this returns. If it throws, repeat all.
          */
         public List<Outcome> processBatch(List<Message> messages) {

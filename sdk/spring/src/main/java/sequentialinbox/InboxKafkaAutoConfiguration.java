@@ -24,6 +24,11 @@ public class InboxKafkaAutoConfiguration {
         KafkaRecords.setIdHeader(idHeader);
     }
 
+    @Bean
+    static FactoriesByName sequentialInboxFactoriesByName() {
+        return new FactoriesByName();
+    }
+
     /** It reads bytes, and repeats a record until the listener returns. */
     @Bean(defaultCandidate = false)
     @Lazy

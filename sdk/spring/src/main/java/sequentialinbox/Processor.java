@@ -121,7 +121,7 @@ final class Processor {
             if (!checkedMethods.add(method) || session.isolation() == level) return;
             var asked = Stream.of(Isolation.values()).filter(it -> it.value() == level).findAny().orElseThrow();
             log.warn("{}: {} asks for the isolation level {}, but the handler's transaction has another: use"
-                + " Policy.withIsolation", calls.consumer(), ClassUtils.getQualifiedMethodName(method), asked);
+                + " Consumer.withIsolation", calls.consumer(), ClassUtils.getQualifiedMethodName(method), asked);
         } catch (SQLException aborted) {
             checkedMethods.remove(method);
         }

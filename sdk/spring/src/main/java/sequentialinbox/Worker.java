@@ -47,9 +47,9 @@ final class Worker {
         this.processor = processor;
         this.concurrency = concurrency;
         calls = processor.calls();
-        size = BatchSize.forWorkers(calls.policy());
+        size = BatchSize.forWorkers(calls.options());
         leases = new Leases(calls);
-        backpressure = new Backpressure(calls.policy(), () -> isWorking && (wasAnyDue || !shares.isEmpty()));
+        backpressure = new Backpressure(calls.options(), () -> isWorking && (wasAnyDue || !shares.isEmpty()));
     }
 
     Worker successor() {
@@ -73,7 +73,7 @@ final class Worker {
     }
 
     void stop() {
-        var timeout = calls.policy().shutdownTimeout();
+        var timeout = calls.options().shutdownTimeout();
         if (timeout != null && isWanted()) cancelsAt = Time.now() + timeout.toMillis();
         stop.countDown();
         wake();
@@ -146,7 +146,7 @@ final class Worker {
             stop.await(1, SECONDS);
             return;
         }
-        var longest = Math.max(1, calls.policy().pollInterval().toMillis());
+        var longest = Math.max(1, calls.options().pollInterval().toMillis());
         var isWoken = !isWanted() || wakeUp.tryAcquire(Math.min(waitMillis, longest), MILLISECONDS);
         waitMillis = isWoken ? FIRST_WAIT_MILLIS : Math.min(2 * waitMillis, longest);
     }

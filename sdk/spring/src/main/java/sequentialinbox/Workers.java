@@ -106,6 +106,10 @@ final class Workers {
         return isRunning;
     }
 
+    boolean has(Processor processor) {
+        return all.stream().anyMatch(it -> it.processor() == processor);
+    }
+
     boolean isAlive(Processor processor) {
         return all.stream().anyMatch(it -> it.processor() == processor && it.isAlive());
     }

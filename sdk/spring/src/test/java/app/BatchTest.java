@@ -14,8 +14,6 @@ import org.springframework.transaction.event.TransactionalEventListener;
 import sequentialinbox.Inbox;
 
 class BatchTest extends WithApplication {
-    private static final Inbox.Policy BATCHES = Inbox.Policy.DEFAULT.withBatchSize(50);
-
     record Event(Runnable beforeCommit, Runnable afterCommit) {}
 
     static class Listeners {
@@ -38,10 +36,10 @@ class BatchTest extends WithApplication {
     @Test
     void beforeCommitListenersRunWithTheirHandlerAndTheOthersAfterTheBatch() {
         var seen = new ArrayList<String>();
-        var consumer = inbox.consumer("events", BATCHES, message -> {
+        var consumer = inbox.consumer("events", message -> {
             seen.add(message.id());
             app.publishEvent(new Event(() -> seen.add("before " + message.id()), () -> seen.add("after " + message.id())));
-        });
+        }).withBatchSize(50);
         consumer.processBatch(messages("a", "b", "c", "d"));
         assertEquals("a, before a, b, before b, c, before c, d, before d, after a, after b, after c, after d",
             String.join(", ", seen));
@@ -50,12 +48,12 @@ class BatchTest extends WithApplication {
     /** After the first handler's ROLLBACK, no guard would keep the second one from committing its writes. */
     @Test
     void noHandlerRunsAfterOneThatHasEndedTheTransaction() {
-        var consumer = inbox.consumer("ending", BATCHES, message -> {
+        var consumer = inbox.consumer("ending", message -> {
             book(message.id());
             var connection = DataSourceUtils.getConnection(app.getBean(DataSource.class));
             if (message.id().equals("rolls back")) connection.rollback();
             if (message.id().equals("commits")) connection.commit();
-        });
+        }).withBatchSize(50);
         assertEquals(List.of(PROCESSED, RETRY, RETRY, PROCESSED),
             consumer.processBatch(messages("a", "rolls back", "commits", "d")));
         assertEquals(List.of("a", "d"), takeLedger());

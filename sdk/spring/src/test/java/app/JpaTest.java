@@ -63,8 +63,9 @@ class JpaTest extends WithApplication {
     @Test
     void theIsolationLevelAndPutInTransactionWorkWithJpa() {
         var next = inbox.consumer("next", message -> book(message.id()));
-        var consumer = inbox.consumer("strict", AT_ONCE.withIsolation(Isolation.SERIALIZABLE), message ->
-            next.putInTransaction(message(jdbc.queryForObject("SHOW transaction_isolation", String.class))));
+        var consumer = inbox.consumer("strict", AT_ONCE, message ->
+            next.putInTransaction(message(jdbc.queryForObject("SHOW transaction_isolation", String.class))))
+            .withIsolation(Isolation.SERIALIZABLE);
         assertEquals(PROCESSED, consumer.process(message("a")));
         next.drain();
         assertEquals(List.of("serializable"), takeLedger());

@@ -7,7 +7,10 @@ import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.micrometer.core.instrument.MeterRegistry;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
 import java.net.ConnectException;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -20,6 +23,8 @@ import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.beans.factory.annotation.CustomAutowireConfigurer;
+import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -27,6 +32,7 @@ import org.springframework.kafka.annotation.KafkaListener;
 import org.springframework.kafka.annotation.RetryableTopic;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.config.ContainerCustomizer;
+import org.springframework.kafka.config.KafkaListenerContainerFactory;
 import org.springframework.kafka.config.KafkaListenerEndpointRegistry;
 import org.springframework.kafka.core.ConsumerFactory;
 import org.springframework.kafka.core.DefaultKafkaConsumerFactory;
@@ -57,8 +63,8 @@ class KafkaSettingsTest extends WithDatabase {
         @Autowired JdbcTemplate jdbc;
 
         Inbox.Consumer of(String topic) {
-            return all.computeIfAbsent(topic, name -> inbox.consumer(name, AT_ONCE.withBatchSize(50), message ->
-                jdbc.update("INSERT INTO ledger (id) VALUES (?)", message.id())));
+            return all.computeIfAbsent(topic, name -> inbox.consumer(name, AT_ONCE, message ->
+                jdbc.update("INSERT INTO ledger (id) VALUES (?)", message.id())).withBatchSize(50));
         }
 
         void process(ConsumerRecord<byte[], byte[]> record) {
@@ -287,6 +293,58 @@ class KafkaSettingsTest extends WithDatabase {
         var record = new ConsumerRecord<>("topic", 0, 0, "key".getBytes(UTF_8), new byte[0]);
         var m = Message.of(record, it -> new Inbox.Identity("id", it.context() + "!", "type", 7L));
         assertEquals(List.of("id", "key!", "type", 7L), List.of(m.id(), m.context(), m.type(), m.position()));
+    }
+
+    static class ByName {
+        @Autowired ConcurrentKafkaListenerContainerFactory<Object, Object> inboxListeners;
+        @Autowired ConcurrentKafkaListenerContainerFactory<?, ?> inboxBatchListeners;
+
+        @Bean
+        List<Object> parameters(
+                KafkaListenerContainerFactory<?> inboxListeners,
+                @Qualifier("kafkaListenerContainerFactory") KafkaListenerContainerFactory<?> inboxBatchListeners) {
+            return List.of(inboxListeners, inboxBatchListeners);
+        }
+    }
+
+    @Test
+    void aFieldOrParameterGetsTheFactoryOfItsName() {
+        startKafka(ByName.class);
+        assertSame(app.getBean(ONE), app.getBean(ByName.class).inboxListeners);
+        assertSame(app.getBean(MANY), app.getBean(ByName.class).inboxBatchListeners);
+        assertEquals(List.of(app.getBean(ONE), app.getBean("kafkaListenerContainerFactory")), app.getBean("parameters"));
+    }
+
+    /** It is no @Qualifier, so only the CustomAutowireConfigurer makes it one. */
+    @Retention(RetentionPolicy.RUNTIME)
+    @interface Chosen {}
+
+    static class OwnQualifier {
+        @Autowired @Chosen Duration time;
+
+        @Bean
+        static CustomAutowireConfigurer qualifiers() {
+            var configurer = new CustomAutowireConfigurer();
+            configurer.setCustomQualifierTypes(Set.of(Chosen.class));
+            return configurer;
+        }
+
+        @Bean
+        @Chosen
+        static Duration second() {
+            return Duration.ofSeconds(1);
+        }
+
+        @Bean
+        static Duration minute() {
+            return Duration.ofMinutes(1);
+        }
+    }
+
+    @Test
+    void theApplicationsQualifiersStillWork() {
+        startKafka(OwnQualifier.class);
+        assertEquals(Duration.ofSeconds(1), app.getBean(OwnQualifier.class).time);
     }
 
     static class ExistingCode {

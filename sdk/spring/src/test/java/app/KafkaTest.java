@@ -45,7 +45,7 @@ class KafkaTest extends WithApplication {
     /** With another factory, the call would block the listener instead. */
     @Test
     void anErrorOfTheInboxReachesTheContainer() throws InterruptedException {
-        var consumer = inbox.consumer("orders", Inbox.Policy.DEFAULT.withBatchSize(50), message -> book(message.id()));
+        var consumer = inbox.consumer("orders", message -> book(message.id())).withBatchSize(50);
         listen(records -> {
             setOutage(polls.size() == 1);
             consumer.processBatch(records.stream().map(Message::unordered).toList());

@@ -16,10 +16,10 @@ class LifecycleTest extends WithApplication {
     @Test
     void theShutdownTimeoutOutlastsThatOfSpring() throws InterruptedException {
         var started = new CountDownLatch(1);
-        var consumer = inbox.consumer("slow", AT_ONCE.withShutdownTimeout(Duration.ofSeconds(1)), message -> {
+        var consumer = inbox.consumer("slow", AT_ONCE, message -> {
             started.countDown();
             new Semaphore(0).acquireUninterruptibly();
-        }).work(1);
+        }).withShutdownTimeout(Duration.ofSeconds(1)).work(1);
         consumer.put(message("a"));
         started.await();
         app.close();
@@ -31,7 +31,7 @@ class LifecycleTest extends WithApplication {
     @Test
     void workersStartAgainWithTheApplication() throws InterruptedException {
         var handled = new CountDownLatch(1);
-        var consumer = inbox.consumer("again", AT_ONCE.withShutdownTimeout(Duration.ZERO), message -> handled.countDown());
+        var consumer = inbox.consumer("again", AT_ONCE, message -> handled.countDown()).withShutdownTimeout(Duration.ZERO);
         consumer.work(1);
         app.stop();
         assertFalse(consumer.isAlive());

@@ -12,6 +12,7 @@ import org.junit.jupiter.api.function.Executable;
 import org.springframework.boot.SpringBootVersion;
 import org.springframework.boot.availability.ApplicationAvailability;
 import org.springframework.boot.availability.LivenessState;
+import org.springframework.transaction.annotation.Isolation;
 import org.springframework.util.ClassUtils;
 import sequentialinbox.Inbox;
 
@@ -39,12 +40,20 @@ class SetupTest extends WithApplication {
         assertRefuses("backoff", () -> new Inbox.Policy(1, second.negated(), second));
         assertRefuses("lease", () -> new Inbox.Policy(1, second, null));
         assertRefuses("timeout", () -> new Inbox.Policy(1, second, second, Duration.ZERO));
-        assertRefuses("shutdownTimeout", () -> AT_ONCE.withShutdownTimeout(second.negated()));
-        assertRefuses("pollInterval", () -> AT_ONCE.withPollInterval(Duration.ZERO));
-        assertRefuses("batchSize", () -> AT_ONCE.withBatchSize(0));
-        assertRefuses("batchSize", () -> AT_ONCE.withBatchSize(10_001));
-        assertRefuses("isolation", () -> AT_ONCE.withIsolation(null));
-        assertRefuses("concurrency", () -> inbox.consumer("idle", message -> {}).work(0));
+        var consumer = inbox.consumer("idle", message -> {});
+        assertRefuses("shutdownTimeout", () -> consumer.withShutdownTimeout(second.negated()));
+        assertRefuses("pollInterval", () -> consumer.withPollInterval(Duration.ZERO));
+        assertRefuses("batchSize", () -> consumer.withBatchSize(0));
+        assertRefuses("batchSize", () -> consumer.withBatchSize(10_001));
+        assertRefuses("isolation", () -> consumer.withIsolation(null));
+        assertRefuses("concurrency", () -> consumer.work(0));
+    }
+
+    @Test
+    void refusesAnOptionThatTheWorkersWouldMiss() {
+        var consumer = inbox.consumer("idle", message -> {}).work(1);
+        var error = assertThrows(IllegalStateException.class, () -> consumer.withIsolation(Isolation.SERIALIZABLE));
+        assertTrue(error.getMessage().contains("before work()"), error::getMessage);
     }
 
     @Test

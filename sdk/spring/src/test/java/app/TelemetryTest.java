@@ -155,17 +155,17 @@ class TelemetryTest extends WithDatabase {
     void eachMessageOfABatchHasASpanAndCountsOnce() {
         startTracing();
         var handled = new ArrayList<String>();
-        var consumer = inbox.consumer("batches", AT_ONCE.withBatchSize(4), message -> {
+        var consumer = inbox.consumer("batches", AT_ONCE, message -> {
             handled.add(tracer.currentSpan().context().spanId());
             if (message.id().equals("f")) throw new Inbox.Permanent("no");
-        });
+        }).withBatchSize(4);
         consumer.processBatch(messages("a", "b", "c", "a"));
         assertEquals("a processed, b processed, c processed, a not_taken", outcomes());
         assertEquals(handled, spans.stream().limit(3).map(MutableSpan::id).toList());
         spans.clear();
-        inbox.consumer("batches", AT_ONCE.withBatchSize(4), message -> {
+        inbox.consumer("batches", AT_ONCE, message -> {
             if (message.id().equals("f")) throw new Inbox.Permanent("no");
-        }).processBatch(messages("e", "f", "g", "h"));
+        }).withBatchSize(4).processBatch(messages("e", "f", "g", "h"));
         assertEquals("e repeated, f repeated, e processed, f dead_letter, g processed, h processed", outcomes());
         assertEquals(Map.of("processed", 6L, "not_taken", 1L, "dead_letter", 1L), counts("batches"));
     }

@@ -43,7 +43,7 @@ class TransactionTest extends WithApplication {
 
     @Test
     void aCallbackThatFailsAfterTheCommitIsLogged() {
-        var consumer = inbox.consumer("callbacks", AT_ONCE.withBatchSize(4), message -> {
+        var consumer = inbox.consumer("callbacks", AT_ONCE, message -> {
             book(message.id());
             TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
                 @Override
@@ -51,7 +51,7 @@ class TransactionTest extends WithApplication {
                     throw new ArithmeticException();
                 }
             });
-        });
+        }).withBatchSize(4);
         assertEquals(PROCESSED, consumer.process(message("a")));
         assertEquals(Collections.nCopies(4, PROCESSED), consumer.processBatch(messages("b", "c", "d", "e")));
         assertEquals(List.of("a", "b", "c", "d", "e"), takeLedger());
@@ -76,13 +76,13 @@ class TransactionTest extends WithApplication {
     void withThePolicysIsolationLevelNoUpdateIsLost() throws InterruptedException {
         jdbc.execute("CREATE TABLE account AS SELECT 10 AS balance");
         var seen = new ArrayList<Integer>();
-        var consumer = inbox.consumer("strict", AT_ONCE.withIsolation(Isolation.REPEATABLE_READ), message ->
+        var consumer = inbox.consumer("strict", AT_ONCE, message ->
             app.getBean(Service.class).repeatably(() -> {
                 seen.add(message.attempts());
                 var balance = jdbc.queryForObject("SELECT balance FROM account", Integer.class);
                 if (seen.size() == 1) database.jdbc().update("UPDATE account SET balance = balance - 1");
                 jdbc.update("UPDATE account SET balance = ?", balance - 1);
-            }));
+            })).withIsolation(Isolation.REPEATABLE_READ);
         assertEquals(RETRY, consumer.process(message("a")));
         consumer.work(1);
         await(() -> jdbc.queryForObject("SELECT balance = 8 FROM account", Boolean.class));
@@ -93,8 +93,8 @@ class TransactionTest extends WithApplication {
     @Test
     void theIsolationLevelAppliesToBatchesButNotToTheSession() {
         var level = "SHOW transaction_isolation";
-        var consumer = inbox.consumer("batches", AT_ONCE.withBatchSize(4).withIsolation(Isolation.SERIALIZABLE),
-            message -> book(jdbc.queryForObject(level, String.class)));
+        var consumer = inbox.consumer("batches", AT_ONCE, message -> book(jdbc.queryForObject(level, String.class)))
+            .withBatchSize(4).withIsolation(Isolation.SERIALIZABLE);
         consumer.processBatch(messages("a", "b", "c", "d"));
         assertEquals(1, jdbc.queryForObject("SELECT count(DISTINCT xmin::text) FROM ledger", Integer.class));
         assertEquals(Collections.nCopies(4, "serializable"), takeLedger());
@@ -113,7 +113,7 @@ class TransactionTest extends WithApplication {
             service.repeatably(() -> {});
         }).processBatch(messages("a", "b"));
         assertEquals(List.of("lax: app.TransactionTest$Service.repeatably asks for the isolation level REPEATABLE_READ, but"
-            + " the handler's transaction has another: use Policy.withIsolation"), log);
+            + " the handler's transaction has another: use Consumer.withIsolation"), log);
     }
 
     @Test

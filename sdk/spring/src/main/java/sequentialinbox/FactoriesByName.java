@@ -1,0 +1,47 @@
+package sequentialinbox;
+
+import java.util.Set;
+import org.springframework.beans.factory.config.BeanDefinitionHolder;
+import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.config.DependencyDescriptor;
+import org.springframework.beans.factory.support.AbstractBeanDefinition;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
+import org.springframework.context.annotation.ContextAnnotationAutowireCandidateResolver;
+import org.springframework.core.PriorityOrdered;
+
+/**
+ * Lets a field or parameter that is named after one of our container factories receive it. They are no default candidates,
+ * so Spring would inject the application's usual factory instead, whose error handler skips records.
+ */
+final class FactoriesByName implements BeanFactoryPostProcessor, PriorityOrdered {
+    private static final Set<String> NAMES = Set.of("inboxListeners", "inboxBatchListeners");
+
+    /** Another library's resolver stays, because its beans depend on it. */
+    @Override
+    public void postProcessBeanFactory(ConfigurableListableBeanFactory beans) {
+        if (beans instanceof DefaultListableBeanFactory factory
+                && factory.getAutowireCandidateResolver().getClass() == ContextAnnotationAutowireCandidateResolver.class) {
+            factory.setAutowireCandidateResolver(new Resolver());
+        }
+    }
+
+    /** It runs before a CustomAutowireConfigurer, whose qualifier types would be lost with the old resolver. */
+    @Override
+    public int getOrder() {
+        return HIGHEST_PRECEDENCE;
+    }
+
+    private static final class Resolver extends ContextAnnotationAutowireCandidateResolver {
+        @Override
+        public boolean isAutowireCandidate(BeanDefinitionHolder bean, DependencyDescriptor dependency) {
+            var name = bean.getBeanName();
+            if (!NAMES.contains(name) || !name.equals(dependency.getDependencyName())) {
+                return super.isAutowireCandidate(bean, dependency);
+            }
+            var candidate = ((AbstractBeanDefinition) bean.getBeanDefinition()).cloneBeanDefinition();
+            candidate.setDefaultCandidate(true);
+            return super.isAutowireCandidate(new BeanDefinitionHolder(candidate, name), dependency);
+        }
+    }
+}

@@ -1,0 +1,22 @@
+package sequentialinbox;
+
+import java.time.Duration;
+import org.springframework.transaction.annotation.Isolation;
+import org.springframework.util.Assert;
+
+/**
+ * What the "with" methods of {@link Inbox.Consumer} set. A new option belongs here: a further component of the public
+ * record {@link Inbox.Policy} would break the programs that deserialize it or match it with a pattern.
+ */
+record Options(int batchSize, Isolation isolation, Duration pollInterval, Duration shutdownTimeout) {
+    static final Options DEFAULT = new Options(1, Isolation.DEFAULT, Duration.ofSeconds(1), null);
+
+    Options {
+        Assert.isTrue(batchSize >= 1 && batchSize <= Calls.MAX_MESSAGES, "the batchSize must be between 1 and 10,000");
+        Assert.notNull(isolation, "the isolation must not be null");
+        Assert.isTrue(Inbox.Policy.isDelay(pollInterval) && !pollInterval.isZero(),
+            "the pollInterval must be more than 0, and at most 1,000 years");
+        Assert.isTrue(shutdownTimeout == null || Inbox.Policy.isDelay(shutdownTimeout),
+            "the shutdownTimeout must be between 0 and 1,000 years");
+    }
+}
