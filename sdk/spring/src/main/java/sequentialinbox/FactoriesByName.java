@@ -11,8 +11,8 @@ import org.springframework.context.annotation.ContextAnnotationAutowireCandidate
 import org.springframework.core.PriorityOrdered;
 
 /**
- * Lets a field or parameter that is named after one of our container factories receive it. They are no default candidates,
- * so Spring would inject the application's usual factory instead, whose error handler skips records.
+ * Injects each of our container factories into the fields and parameters that have its name. Spring ignores those names
+ * because of defaultCandidate = false, and would inject the application's factory, whose error handler skips records.
  */
 final class FactoriesByName implements BeanFactoryPostProcessor, PriorityOrdered {
     private static final Set<String> NAMES = Set.of("inboxListeners", "inboxBatchListeners");
@@ -26,7 +26,7 @@ final class FactoriesByName implements BeanFactoryPostProcessor, PriorityOrdered
         }
     }
 
-    /** It runs before a CustomAutowireConfigurer, whose qualifier types would be lost with the old resolver. */
+    /** A CustomAutowireConfigurer must run later, or it would add its qualifier types to the resolver that we replace. */
     @Override
     public int getOrder() {
         return HIGHEST_PRECEDENCE;

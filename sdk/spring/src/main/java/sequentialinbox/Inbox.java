@@ -291,8 +291,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * Returns what {@link #process} would return for each message in turn, but lets up to {@link #withBatchSize} of
-         * them share a transaction. Acknowledge all if this returns. If it throws, repeat all.
+         * Returns what {@link #process} would return for each message in turn, but lets several share a transaction: see
+         * {@link #withBatchSize}. Acknowledge all if this returns. If it throws, repeat all.
          */
         public List<Outcome> processBatch(List<Message> messages) {
             var deliveries = messages.stream().map(it -> Delivery.of(it, telemetry)).toList();

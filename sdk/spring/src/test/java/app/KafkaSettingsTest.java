@@ -315,7 +315,7 @@ class KafkaSettingsTest extends WithDatabase {
         assertEquals(List.of(app.getBean(ONE), app.getBean("kafkaListenerContainerFactory")), app.getBean("parameters"));
     }
 
-    /** It is no @Qualifier, so only the CustomAutowireConfigurer makes it one. */
+    /** It lacks @Qualifier, so it works only through the CustomAutowireConfigurer. */
     @Retention(RetentionPolicy.RUNTIME)
     @interface Chosen {}
 
