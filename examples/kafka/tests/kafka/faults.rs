@@ -45,7 +45,8 @@ fn hold_handlers(world: &mut World) -> (Client, usize) {
         .batch_execute("BEGIN; LOCK reservation IN SHARE MODE")
         .unwrap();
     world.send(WAVE);
-    (holder, world.wait_for_blocked())
+    let held = world.wait_until_blocked_by(&mut holder);
+    (holder, held)
 }
 
 fn end_sessions(world: &mut World) {

@@ -182,6 +182,12 @@ fn odd_records(world: &mut World) {
 fn a_batch_locks_its_rows_in_one_order() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::Rust, 0);
+    // After its `lock_timeout`, the batch would release its rows and be halved. This view turns the timeout off, so that
+    // the batch stays where it is until the test has looked.
+    world.execute(
+        "ALTER TABLE stock RENAME TO stock_rows;
+         CREATE VIEW stock AS SELECT * FROM stock_rows WHERE set_config('lock_timeout', '0', true) = '0'",
+    );
     // The records are there before the instance, so it gets them as one batch.
     for sku in [3, 2, 1] {
         let item = format!(r#"{{"sku": {sku}}}"#);
@@ -195,7 +201,7 @@ fn a_batch_locks_its_rows_in_one_order() {
         .batch_execute("BEGIN; SELECT FROM stock WHERE sku = 2 FOR NO KEY UPDATE")
         .unwrap();
     world.start_instance();
-    world.wait_for_blocked();
+    world.wait_until_blocked_by(&mut other_batch);
 
     // It has row 1 and waits for row 2, so the other batch can go on to row 3.
     let unlocked =
@@ -218,7 +224,7 @@ fn rust_survives_a_database_crash_and_a_broker_restart_in_the_middle_of_a_batch(
         .batch_execute("BEGIN; LOCK reservation IN SHARE MODE")
         .unwrap();
     world.send(120);
-    world.wait_for_blocked();
+    world.wait_until_blocked_by(&mut holder);
     CLUSTER.stop_immediate().unwrap();
     let restarted = BROKER.restart();
     CLUSTER.start().unwrap();

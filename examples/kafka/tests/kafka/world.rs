@@ -150,13 +150,16 @@ impl World {
         });
     }
 
-    /// Waits until an instance waits for a lock, and returns its index.
-    pub fn wait_for_blocked(&mut self) -> usize {
+    /// Waits until an instance waits for a lock of this session, and returns its index. A batch stops waiting after its
+    /// `lock_timeout`, so the instance may have gone on since.
+    pub fn wait_until_blocked_by(&mut self, holder: &mut Client) -> usize {
+        let pid = "SELECT pg_backend_pid()";
+        let pid: i32 = holder.query_one(pid, &[]).expect(pid).get(0);
         self.wait("a blocked instance", |world| {
-            let blocked: Vec<String> = world.value(
+            let blocked: Vec<String> = world.value(&format!(
                 "SELECT ARRAY(SELECT application_name FROM pg_stat_activity
-                     WHERE datname = current_database() AND wait_event_type = 'Lock')",
-            );
+                     WHERE wait_event_type = 'Lock' AND {pid} = ANY (pg_blocking_pids(pid)))"
+            ));
             world
                 .instances
                 .iter()
