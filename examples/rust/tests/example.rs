@@ -1,11 +1,15 @@
 //! The example as a process, with `inbox.sql` in a schema of its own.
 
 use std::{
-    io,
-    process::{Child, Command, Stdio},
+    fs,
+    process::{Child, Command},
 };
 
 use inbox_test_support::{Database, wait_for};
+use tempfile::NamedTempFile;
+
+const END_BACKOFF: &str = "UPDATE inbox.sequenced_message SET next_attempt_at = now()
+                           WHERE next_attempt_at > now() AND leased_until IS NULL";
 
 struct Running(Child);
 
@@ -25,14 +29,16 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
     ));
     database.execute(
         "SELECT inbox.inbox_declare_sequence('billing', ordering => 'arrival');
-         CREATE TABLE ledger (n serial CHECK (n > 1), message_id text, context text, payload bytea)",
+         CREATE TABLE ledger (n serial, message_id text, context text, payload bytea, CONSTRAINT fault CHECK (false))",
     );
     let mut blocker = database.observer();
     blocker.batch_execute("BEGIN; LOCK ledger").unwrap();
+    let output = NamedTempFile::new().unwrap();
+    let log = || fs::read_to_string(output.path()).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_sequential-inbox-example"));
     command
         .env("DATABASE_URL", database.dsn())
-        .stdout(Stdio::piped());
+        .stdout(output.reopen().unwrap());
     let mut running = Running(command.spawn().unwrap());
     let handler = wait_for("the first handler", || {
         database.value(
@@ -42,13 +48,29 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
     database.terminate(handler);
     drop(blocker);
 
+    // The fault lasts until it is logged. After a single failure, a worker or the redelivery could process the message
+    // before that failure is recorded, and the inbox would ignore it.
+    wait_for("the violated constraint in the log", || {
+        let is_logged = log().contains("23514");
+        if !is_logged {
+            database.execute(END_BACKOFF);
+        }
+        is_logged.then_some(())
+    });
+    assert!(log().contains("failure not recorded"), "{}", log());
+    database.execute("ALTER TABLE ledger DROP CONSTRAINT fault");
+
     let ledger = wait_for("both messages", || {
-        database.execute("UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE next_attempt_at > now() AND leased_until IS NULL");
+        database.execute(END_BACKOFF);
         let ids: Vec<String> =
             database.value("SELECT ARRAY(SELECT message_id FROM ledger ORDER BY n)");
         (ids.len() > 1).then_some(ids)
     });
     assert_eq!(ledger, ["evt-1", "evt-2"]);
+    let acknowledged = || log().matches("acknowledge").count();
+    wait_for("each acknowledgement", || {
+        (acknowledged() >= 3).then_some(())
+    });
 
     let interrupt = format!("kill -INT {}", running.0.id());
     assert!(
@@ -59,10 +81,5 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
             .success()
     );
     assert!(wait_for("the end", || running.0.try_wait().unwrap()).success());
-    let log = io::read_to_string(running.0.stdout.take().unwrap()).unwrap();
-    assert_eq!(log.matches("acknowledge").count(), 3, "{log}");
-    assert!(
-        log.contains("failure not recorded") && log.contains("23514"),
-        "{log}"
-    );
+    assert_eq!(acknowledged(), 3, "{}", log());
 }
