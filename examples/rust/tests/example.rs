@@ -48,8 +48,8 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
     database.terminate(handler);
     drop(blocker);
 
-    // The fault lasts until it is logged. After a single failure, a worker or the redelivery could process the message
-    // before that failure is recorded, and the inbox would ignore it.
+    // Every attempt fails until the log has the SQLSTATE. If only the first one failed, a worker or the redelivery could
+    // process the message before the failure is recorded, and the client would not log it.
     wait_for("the violated constraint in the log", || {
         let is_logged = log().contains("23514");
         if !is_logged {

@@ -1,7 +1,7 @@
 //! What can happen to two instances. After each fault, each message has taken effect once and in order.
 
+use inbox_test_support::inbox::Session;
 use nix::sys::signal::Signal;
-use postgres::Client;
 
 use crate::{instance::Example, world::World};
 
@@ -39,13 +39,11 @@ pub fn all(world: &mut World) {
 }
 
 /// Sends messages, and holds their handlers until the session is dropped. Also returns an instance that is held.
-fn hold_handlers(world: &mut World) -> (Client, usize) {
-    let mut holder = world.database.observer();
-    holder
-        .batch_execute("BEGIN; LOCK reservation IN SHARE MODE")
-        .unwrap();
+fn hold_handlers(world: &mut World) -> (Session, usize) {
+    let mut holder = Session::new(&world.database);
+    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
     world.send(WAVE);
-    let held = world.wait_until_blocked_by(&mut holder);
+    let held = world.wait_until_blocked_by(&holder);
     (holder, held)
 }
 

@@ -12,6 +12,7 @@ mod world;
 
 use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
 
+use inbox_test_support::inbox::Session;
 use instance::Example;
 use throwaway_cluster::Cluster;
 use topic::BROKER;
@@ -182,8 +183,8 @@ fn odd_records(world: &mut World) {
 fn a_batch_locks_its_rows_in_one_order() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::Rust, 0);
-    // After its `lock_timeout`, the batch would release its rows and be halved. This view turns the timeout off, so that
-    // the batch stays where it is until the test has looked.
+    // After its `lock_timeout`, the batch would roll back and be split. Reading this view turns the timeout off, so the
+    // batch keeps its locks until the test has checked them.
     world.execute(
         "ALTER TABLE stock RENAME TO stock_rows;
          CREATE VIEW stock AS SELECT * FROM stock_rows WHERE set_config('lock_timeout', '0', true) = '0'",
@@ -196,20 +197,16 @@ fn a_batch_locks_its_rows_in_one_order() {
             .send(Some(b"ann"), Some(&format!("evt-{sku}")), Some(&item));
     }
     world.topic.flush();
-    let mut other_batch = world.database.observer();
-    other_batch
-        .batch_execute("BEGIN; SELECT FROM stock WHERE sku = 2 FOR NO KEY UPDATE")
-        .unwrap();
+    let mut other_batch = Session::new(&world.database);
+    other_batch.run("BEGIN; SELECT FROM stock WHERE sku = 2 FOR NO KEY UPDATE");
     world.start_instance();
-    world.wait_until_blocked_by(&mut other_batch);
+    world.wait_until_blocked_by(&other_batch);
 
     // It has row 1 and waits for row 2, so the other batch can go on to row 3.
     let unlocked =
         "SELECT ARRAY(SELECT sku FROM stock WHERE sku <= 3 FOR NO KEY UPDATE SKIP LOCKED)";
     assert_eq!(world.value::<Vec<i32>>(unlocked), [3]);
-    other_batch
-        .batch_execute("SELECT FROM stock WHERE sku = 3 FOR NO KEY UPDATE; COMMIT")
-        .unwrap();
+    other_batch.run("SELECT FROM stock WHERE sku = 3 FOR NO KEY UPDATE; COMMIT");
     world.settle();
     let skus = "SELECT ARRAY(SELECT sku FROM reservation ORDER BY number)";
     assert_eq!(world.value::<Vec<i32>>(skus), [3, 2, 1]);
@@ -219,12 +216,10 @@ fn a_batch_locks_its_rows_in_one_order() {
 fn rust_survives_a_database_crash_and_a_broker_restart_in_the_middle_of_a_batch() {
     let _servers = SERVERS.write().unwrap_or_else(PoisonError::into_inner);
     let mut world = World::start(&CLUSTER, Example::Rust, 2);
-    let mut holder = world.database.observer();
-    holder
-        .batch_execute("BEGIN; LOCK reservation IN SHARE MODE")
-        .unwrap();
+    let mut holder = Session::new(&world.database);
+    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
     world.send(120);
-    world.wait_until_blocked_by(&mut holder);
+    world.wait_until_blocked_by(&holder);
     CLUSTER.stop_immediate().unwrap();
     let restarted = BROKER.restart();
     CLUSTER.start().unwrap();

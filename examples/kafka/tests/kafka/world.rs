@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox_test_support::Database;
+use inbox_test_support::{Database, inbox::Session};
 use postgres::{Client, types::FromSqlOwned};
 use throwaway_cluster::Cluster;
 
@@ -150,15 +150,14 @@ impl World {
         });
     }
 
-    /// Waits until an instance waits for a lock of this session, and returns its index. A batch stops waiting after its
-    /// `lock_timeout`, so the instance may have gone on since.
-    pub fn wait_until_blocked_by(&mut self, holder: &mut Client) -> usize {
-        let pid = "SELECT pg_backend_pid()";
-        let pid: i32 = holder.query_one(pid, &[]).expect(pid).get(0);
+    /// Waits until an instance waits for a lock of `holder`, and returns its index. A batch waits only until its
+    /// `lock_timeout`, so the instance may no longer be blocked when this returns.
+    pub fn wait_until_blocked_by(&mut self, holder: &Session) -> usize {
+        let holder = holder.pid();
         self.wait("a blocked instance", |world| {
             let blocked: Vec<String> = world.value(&format!(
                 "SELECT ARRAY(SELECT application_name FROM pg_stat_activity
-                     WHERE wait_event_type = 'Lock' AND {pid} = ANY (pg_blocking_pids(pid)))"
+                     WHERE wait_event_type = 'Lock' AND {holder} = ANY (pg_blocking_pids(pid)))"
             ));
             world
                 .instances
