@@ -40,14 +40,14 @@ fn g13_an_upgrade_gives_up_behind_a_dump_and_lets_consumers_go_on() {
     for release in latest() {
         let database = installed(&format!("{}; {DECLARE}", release.install));
         let [mut upgrader, mut consumer] = [(); 2].map(|()| Session::new(&database));
-        let mut dump = dumping(&database);
         thread::scope(|scope| {
+            let mut dump = dumping(&database);
             let upgrade = |it: &mut Session| sqlstate(it.query(release.upgrade, &[]));
             let upgrade = blocked(scope, &database, &mut upgrader, upgrade);
             consumer.run("SET lock_timeout = '100s'; SELECT inbox_put('line', 'm', 'c', 'x')");
             assert_eq!(upgrade.join().unwrap(), "55P03");
+            dump.rollback();
         });
-        dump.rollback();
         upgrader.run(&format!("BEGIN; {}", release.upgrade));
         assert_eq!(upgrader.value::<String>("SHOW lock_timeout", &[]), "0");
         upgrader.commit();
