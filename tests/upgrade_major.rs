@@ -4,7 +4,7 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-use std::{env, fs};
+use std::env;
 
 use inbox_test_support::{
     Database,
@@ -15,7 +15,9 @@ use throwaway_cluster::{Builder, Cluster};
 
 fn preloaded() -> Builder {
     let builder = Cluster::builder().fsync(false).preload("sequential_inbox");
-    builder.setting("sequential_inbox.housekeeping_interval", "100ms")
+    builder
+        .setting("sequential_inbox.housekeeping", "off")
+        .setting("sequential_inbox.housekeeping_interval", "100ms")
 }
 
 #[test]
@@ -24,12 +26,6 @@ fn g8_g9_g13_pg_upgrade_keeps_everything() {
     let old = preloaded().start().unwrap();
     let database = Database::bare_on(&old);
     let name = database.name();
-    for sql in [
-        "ALTER SYSTEM SET sequential_inbox.housekeeping = off",
-        "SELECT pg_reload_conf()",
-    ] {
-        old.sql("postgres", sql).unwrap();
-    }
     database.execute(&format!(
         "CREATE ROLE {CONSUMER_ROLE}; CREATE SCHEMA \"in box\"; ALTER DATABASE {name} SET search_path = \"in box\";
          CREATE EXTENSION sequential_inbox SCHEMA \"in box\""
@@ -44,13 +40,12 @@ fn g8_g9_g13_pg_upgrade_keeps_everything() {
          UPDATE pg_attribute SET attoptions = NULL WHERE attoptions::text LIKE '{pg_attver=%'",
     );
     let stored = contents(&mut session);
+    // Without a reload, this takes effect when pg_upgrade starts the old server.
+    session.run("ALTER SYSTEM SET sequential_inbox.housekeeping = on");
     drop(session);
     old.stop_fast().unwrap();
-    fs::write(old.data_dir().join("postgresql.auto.conf"), "").unwrap();
 
-    let mut new = preloaded()
-        .pg_config(&new_pg_config)
-        .setting("sequential_inbox.housekeeping", "off");
+    let mut new = preloaded().pg_config(&new_pg_config);
     if new_pg_config.to_string_lossy().contains("18") {
         new = new.initdb_option("--no-data-checksums"); // both servers must have the same
     }

@@ -57,20 +57,19 @@ fn g1_g3_g4_g13_a_server_that_is_killed_loses_and_repeats_nothing() {
     load.complete(&mut session);
 }
 
-/// The worker does nothing on the standby, and starts with the promotion.
+/// Housekeeping does nothing on the standby, and the worker can run after the promotion.
 #[test]
 fn g4_g9_g11_g13_a_failover_loses_and_repeats_nothing() {
     let builder = Cluster::builder().fsync(false).preload("sequential_inbox");
+    // A worker keeps the settings that it had when it connected, so turning it off later could allow one more rotation.
     let primary = builder
+        .setting("sequential_inbox.housekeeping", "off")
         .setting("sequential_inbox.housekeeping_interval", "200ms")
         .start()
         .unwrap();
     let database = Database::bare_on(&primary);
     let mut session = Session::new(&database);
-    session.run(&format!(
-        "CREATE EXTENSION sequential_inbox; ALTER DATABASE {} SET sequential_inbox.housekeeping = off",
-        database.name()
-    ));
+    session.run("CREATE EXTENSION sequential_inbox");
     Load::set_up(&mut session);
     let standby = primary.standby().unwrap();
     primary
@@ -105,13 +104,11 @@ fn g4_g9_g11_g13_a_failover_loses_and_repeats_nothing() {
     load.complete(&mut there);
     assert_eq!(rotations(&mut there), 1);
 
-    there.run(&format!(
-        "ALTER DATABASE {} RESET sequential_inbox.housekeeping",
-        moved.name()
-    ));
     there.run(
         "UPDATE inbox_claim_ring SET sealed_at = '2000-01-01', oldest_sealed_at = '2000-01-01'",
     );
+    there.run("ALTER SYSTEM SET sequential_inbox.housekeeping = on");
+    there.run("SELECT pg_reload_conf()");
     wait_for("the worker to rotate the ring", || {
         (rotations(&mut there) == 2).then_some(())
     });

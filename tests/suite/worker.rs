@@ -100,6 +100,30 @@ fn g13_it_leaves_a_new_installation_alone() {
     wait_until_done(&mut session);
 }
 
+/// docs/replication.md advises this for a long restore.
+#[test]
+fn g13_it_can_be_turned_off_for_one_database() {
+    let (_other, mut clock) = with_extension(shared());
+    let (database, mut session) = with_extension(shared());
+    let name = database.name();
+    wait_for_rounds(&mut session, 1);
+    session.run(&format!(
+        "ALTER DATABASE {name} SET sequential_inbox.housekeeping = off"
+    ));
+    // A worker that has connected earlier is still on.
+    wait_for_rounds(&mut clock, 2);
+    give_work(&mut session, 1);
+    wait_for_rounds(&mut clock, 3);
+    assert_eq!(
+        session.value::<i64>("SELECT count(*) FROM sequence_instance", &[]),
+        1
+    );
+    session.run(&format!(
+        "ALTER DATABASE {name} RESET sequential_inbox.housekeeping"
+    ));
+    wait_until_done(&mut session);
+}
+
 #[test]
 fn g8_it_waits_longer_after_each_error() {
     let (_database, mut session) = with_extension(shared());
