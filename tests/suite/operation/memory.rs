@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use inbox_test_support::{Database, inbox::Session};
+use inbox_test_support::{Database, inbox::Session, start_cluster};
 
 /// Calls after which the caches of the session have their size.
 const WARM_UP: i64 = 5_000;
@@ -51,7 +51,13 @@ fn memory(session: &Session) -> i64 {
 fn a_session_that_calls_everything_does_not_grow() {
     let [warm_up, last] =
         [WARM_UP, WARM_UP + CALLS].map(|calls| calls / ROUND.matches("inbox_").count() as i64);
-    let mut session = Session::new(&Database::new());
+    // Autovacuum and other tests would invalidate its plans. New ones fragment the heap, by up to 3 MB in all.
+    let cluster = start_cluster();
+    cluster
+        .sql("postgres", "ALTER SYSTEM SET autovacuum = off")
+        .unwrap();
+    cluster.restart().unwrap();
+    let mut session = Session::new(&Database::on(&cluster));
     session.run(ROUND);
     session.run(&format!("CALL rounds(1, {warm_up})"));
     let before = memory(&session);

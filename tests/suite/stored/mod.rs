@@ -1,6 +1,7 @@
 //! Stored messages: what they cost, that none is lost, and that they keep their order. Each test
 //! runs in both editions.
 
+mod alone;
 mod collations;
 mod cost;
 mod ended;
