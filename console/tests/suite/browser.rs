@@ -99,7 +99,12 @@ impl Browser {
             session: String::new(),
             _folder: folder,
         };
-        let options = json!({"capabilities": {"alwaysMatch": {"acceptInsecureCerts": true, "goog:chromeOptions": {"args": arguments}}}});
+        let options = json!({"capabilities": {"alwaysMatch": {
+            "acceptInsecureCerts": true,
+            "goog:chromeOptions": {"args": arguments},
+            // On a busy machine, the accessibility check can outlast the default of 30 seconds.
+            "timeouts": {"script": 120_000},
+        }}});
         let session = browser.call("", options);
         browser.session = format!("/{}", session["sessionId"].as_str().unwrap());
         browser.resize(1200, 800);

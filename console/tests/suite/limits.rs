@@ -27,11 +27,16 @@ fn many_page_views_share_a_few_connections() {
     let console = Console::new(&database, &[]);
     let sessions = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()";
     let before: i64 = database.value(sessions);
+    // A view waits 20 seconds at most for a connection. A busy machine needs that long for 200 views.
     thread::scope(|scope| {
-        let views: Vec<_> = (0..200)
-            .map(|_| scope.spawn(|| console.get("/").0))
-            .collect();
-        assert!(views.into_iter().all(|it| it.join().unwrap() == 200));
+        for _ in 0..50 {
+            scope.spawn(|| {
+                for _ in 0..4 {
+                    let (status, page) = console.get("/");
+                    assert_eq!(status, 200, "{page}");
+                }
+            });
+        }
     });
     // A server counts a session when its first transaction ends.
     let opened = database.value::<i64>(sessions) - before;
