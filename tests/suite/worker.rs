@@ -53,6 +53,17 @@ fn wait_for_rounds(session: &mut Session, rounds: usize) {
     }
 }
 
+/// Gives the worker work in the session's database, and checks that it is still there after three rounds in `clock`'s.
+#[track_caller]
+fn assert_work_is_left(session: &mut Session, clock: &mut Session) {
+    give_work(session, 1);
+    wait_for_rounds(clock, 3);
+    assert_eq!(
+        session.value::<i64>("SELECT count(*) FROM sequence_instance", &[]),
+        1
+    );
+}
+
 #[test]
 fn g8_g9_it_does_housekeeping_with_the_settings_of_each_database() {
     for schema in ["public", "\"in box\""] {
@@ -90,12 +101,7 @@ fn g13_it_leaves_a_new_installation_alone() {
     // A worker that has connected earlier still has the short interval.
     wait_for_rounds(&mut clock, 2);
     session.run("CREATE EXTENSION sequential_inbox");
-    give_work(&mut session, 1);
-    wait_for_rounds(&mut clock, 3);
-    assert_eq!(
-        session.value::<i64>("SELECT count(*) FROM sequence_instance", &[]),
-        1
-    );
+    assert_work_is_left(&mut session, &mut clock);
     session.run("UPDATE inbox_worker_status SET installed_at = '2000-01-01'");
     wait_until_done(&mut session);
 }
@@ -112,12 +118,7 @@ fn g13_it_can_be_turned_off_for_one_database() {
     ));
     // A worker that has connected earlier is still on.
     wait_for_rounds(&mut clock, 2);
-    give_work(&mut session, 1);
-    wait_for_rounds(&mut clock, 3);
-    assert_eq!(
-        session.value::<i64>("SELECT count(*) FROM sequence_instance", &[]),
-        1
-    );
+    assert_work_is_left(&mut session, &mut clock);
     session.run(&format!(
         "ALTER DATABASE {name} RESET sequential_inbox.housekeeping"
     ));
@@ -201,16 +202,11 @@ fn g8_g13_it_follows_a_reload_and_comes_back() {
         two.name()
     ));
     wait_for_rounds(&mut second, 2);
-    give_work(&mut first, 1);
-    wait_for_rounds(&mut second, 3);
+    assert_work_is_left(&mut first, &mut second);
     let log = fs::read_to_string(cluster.log_path()).unwrap();
     let warning =
         "WARNING:  sequential_inbox.housekeeping_databases: database \"unknown\" does not exist";
     assert!(log.matches(warning).count() > 1, "each round warns");
-    assert_eq!(
-        first.value::<i64>("SELECT count(*) FROM sequence_instance", &[]),
-        1
-    );
     alter_system("RESET sequential_inbox.housekeeping_databases");
     wait_until_done(&mut first);
 

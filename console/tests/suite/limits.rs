@@ -27,7 +27,7 @@ fn many_page_views_share_a_few_connections() {
     let console = Console::new(&database, &[]);
     let sessions = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()";
     let before: i64 = database.value(sessions);
-    // A view waits 20 seconds at most for a connection. A busy machine needs that long for 200 views.
+    // 50 at a time: on a busy machine, the last of 200 simultaneous views would time out waiting for a connection.
     thread::scope(|scope| {
         for _ in 0..50 {
             scope.spawn(|| {

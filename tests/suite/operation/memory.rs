@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use inbox_test_support::{Database, inbox::Session, start_cluster};
+use crate::{editions::in_both_editions, stored::quiet::QuietSession};
 
 /// Calls after which the caches of the session have their size.
 const WARM_UP: i64 = 5_000;
@@ -37,9 +37,9 @@ const ROUND: &str = r#"
     END $$;
     SELECT inbox_declare_sequence('orders', '1 day', '[{"type": "placed"}, {"type": "paid", "releaseCondition": {"predecessor": "placed"}}]')"#;
 
-/// Returns the private memory of the session, in kilobytes.
-fn memory(session: &Session) -> i64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", session.pid())).unwrap();
+/// Returns the private memory of a process, in kilobytes.
+fn memory(pid: u64) -> i64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"))
@@ -51,17 +51,14 @@ fn memory(session: &Session) -> i64 {
 fn a_session_that_calls_everything_does_not_grow() {
     let [warm_up, last] =
         [WARM_UP, WARM_UP + CALLS].map(|calls| calls / ROUND.matches("inbox_").count() as i64);
-    // Autovacuum and other tests would invalidate its plans. New ones fragment the heap, by up to 3 MB in all.
-    let cluster = start_cluster();
-    cluster
-        .sql("postgres", "ALTER SYSTEM SET autovacuum = off")
-        .unwrap();
-    cluster.restart().unwrap();
-    let mut session = Session::new(&Database::on(&cluster));
-    session.run(ROUND);
-    session.run(&format!("CALL rounds(1, {warm_up})"));
-    let before = memory(&session);
-    session.run(&format!("CALL rounds({warm_up} + 1, {last})"));
-    let growth = memory(&session) - before;
-    assert!(growth < 1024, "{growth} kB");
+    in_both_editions(|edition| {
+        let mut session = QuietSession::new(edition);
+        let pid = session.number("SELECT pg_backend_pid()");
+        session.run(ROUND);
+        session.run(&format!("CALL rounds(1, {warm_up})"));
+        let before = memory(pid);
+        session.run(&format!("CALL rounds({warm_up} + 1, {last})"));
+        let growth = memory(pid) - before;
+        assert!(growth < 1024, "{growth} kB");
+    });
 }

@@ -2,7 +2,7 @@
 //! size.
 
 use super::{
-    alone::Alone,
+    quiet::QuietSession,
     session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session},
 };
 use crate::editions::{Edition, in_both_editions};
@@ -15,7 +15,7 @@ pub struct Cost {
 
 /// Runs a query that must return this many rows. Counts what it and the functions in it read.
 #[track_caller]
-pub fn measure(session: &mut Alone, query: &str, returns: u64) -> Cost {
+pub fn measure(session: &mut QuietSession, query: &str, returns: u64) -> Cost {
     let rows_read =
         "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_xact_user_tables";
     session.run("VACUUM sequenced_message, sequence_instance");
@@ -50,9 +50,9 @@ pub fn assert_growth(
     edition: Edition,
     growth: Growth,
     size: u64,
-    scenario: impl Fn(&mut Alone, &str, u64) -> Cost,
+    scenario: impl Fn(&mut QuietSession, &str, u64) -> Cost,
 ) {
-    let mut session = Alone::new(edition);
+    let mut session = QuietSession::new(edition);
     scenario(&mut session, "warm", 20);
     let small = scenario(&mut session, "small", size);
     let large = scenario(&mut session, "large", 10 * size);
@@ -394,7 +394,7 @@ fn skipping_messages_that_wait_for_a_condition_is_linear() {
 #[test]
 fn a_message_with_a_position_does_not_read_the_backlog_of_its_context() {
     in_both_editions(|edition| {
-        let mut session = Alone::new(edition);
+        let mut session = QuietSession::new(edition);
         let [_, small, large] = [("warm", 20), ("small", 900), ("large", 9000)].map(|(name, size)| {
             Ordering::Position.declare(&mut session, name);
             session.run(&Ordering::Position.batch("put", name, 1, size, ALL));

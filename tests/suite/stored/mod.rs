@@ -1,7 +1,6 @@
 //! Stored messages: what they cost, that none is lost, and that they keep their order. Each test
 //! runs in both editions.
 
-mod alone;
 mod collations;
 mod cost;
 mod ended;
@@ -9,5 +8,6 @@ mod loss;
 mod order;
 mod outage;
 mod polls;
+pub mod quiet;
 mod retried;
 pub mod session;

@@ -1,17 +1,17 @@
 //! What a poll reads does not grow with a backlog, or with the state of another consumer.
 
 use super::{
-    alone::Alone,
     cost::{ALL, Cost, Growth, Ordering, assert_growth, measure},
+    quiet::QuietSession,
     session::Session,
 };
 use crate::editions::in_both_editions;
 
-fn assert_constant(size: u64, scenario: impl Fn(&mut Alone, &str, u64) -> Cost + Sync) {
+fn assert_constant(size: u64, scenario: impl Fn(&mut QuietSession, &str, u64) -> Cost + Sync) {
     in_both_editions(|edition| assert_growth(edition, Growth::Constant, size, &scenario));
 }
 
-fn poll(session: &mut Alone, name: &str, returns: u64) -> Cost {
+fn poll(session: &mut QuietSession, name: &str, returns: u64) -> Cost {
     let query = format!("SELECT FROM inbox_poll('{name}', 10, '1 hour')");
     measure(session, &query, returns)
 }
@@ -175,7 +175,7 @@ const LEASE_JOBS: &str = "UPDATE job SET due = now() + '1 hour' WHERE id = ANY (
 #[test]
 fn under_an_old_snapshot_a_poll_reads_at_most_twice_as_much_as_a_queue_table() {
     in_both_editions(|edition| {
-        let mut session = Alone::new(edition);
+        let mut session = QuietSession::new(edition);
         session.run(JOBS);
         let mut report = session.another();
         report.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT");
@@ -198,7 +198,7 @@ fn under_an_old_snapshot_a_poll_reads_at_most_twice_as_much_as_a_queue_table() {
 #[test]
 fn under_an_old_snapshot_a_poll_passes_the_old_entries_once() {
     in_both_editions(|edition| {
-        let mut session = Alone::new(edition);
+        let mut session = QuietSession::new(edition);
         Ordering::Arrival.declare(&mut session, "line");
         let mut report = session.another();
         report.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT");

@@ -1,8 +1,8 @@
-//! Sessions in which pages can be counted.
+//! Sessions whose pages and memory can be measured, because no other test invalidates their plans.
 //!
-//! The pages of a query include those that planning reads, and other databases can make a session plan again. An
-//! installation overflows the server's queue of invalidations, which empties the caches of all sessions. After a new
-//! multixact, VACUUM updates `relminmxid`, which invalidates the plans for its table.
+//! Replanning reads pages and fragments the heap, and work in another database can cause it. An installation overflows
+//! the server's invalidation queue, which empties the caches of all sessions. After a new multixact, VACUUM updates
+//! `relminmxid`, which invalidates the plans for its table.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -14,13 +14,13 @@ use throwaway_cluster::Cluster;
 use super::session::{Session, start_server};
 use crate::editions::Edition;
 
-/// A session in a new database, on a server that no other test uses until it ends.
-pub struct Alone {
+/// A session in a new database, on a server without autovacuum. Other tests wait for the server until it is dropped.
+pub struct QuietSession {
     session: Session,
     _server: MutexGuard<'static, Cluster>,
 }
 
-impl Alone {
+impl QuietSession {
     pub fn new(edition: Edition) -> Self {
         static SERVER: LazyLock<Mutex<Cluster>> = LazyLock::new(|| Mutex::new(start_server()));
         let server = SERVER.lock().unwrap_or_else(PoisonError::into_inner);
@@ -31,7 +31,7 @@ impl Alone {
     }
 }
 
-impl Deref for Alone {
+impl Deref for QuietSession {
     type Target = Session;
 
     fn deref(&self) -> &Session {
@@ -39,7 +39,7 @@ impl Deref for Alone {
     }
 }
 
-impl DerefMut for Alone {
+impl DerefMut for QuietSession {
     fn deref_mut(&mut self) -> &mut Session {
         &mut self.session
     }
