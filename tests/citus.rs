@@ -11,6 +11,7 @@ use std::{env, fs, path::Path, thread};
 use inbox_test_support::{
     Database,
     inbox::Session,
+    releases::RELEASED_INBOX_SQL,
     retention::{claim, housekeep},
     wait_for,
 };
@@ -18,7 +19,7 @@ use load::Load;
 use throwaway_cluster::{Builder, Cluster};
 
 const INBOX: &str = include_str!("../client/inbox.sql");
-const OLD_INBOX: &str = include_str!("../sql/released/inbox--0.3.0.sql");
+const OLD_INBOX: &str = RELEASED_INBOX_SQL[0];
 
 /// How many servers are killed.
 const KILLS: usize = 100;

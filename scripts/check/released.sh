@@ -6,12 +6,17 @@
 . "$(dirname "$0")/../lib/common.sh"
 load_setup
 
-(cd sql/released && sha256sum --check --quiet SHA256SUMS) ||
-    fail "a released script has changed. Change sql/upgrade instead"
-for script in sql/released/*.sql; do
-    grep -qF "  $(basename "$script")" sql/released/SHA256SUMS ||
-        fail "$script is not in sql/released/SHA256SUMS"
-done
+checksums() {
+    local patch version
+    for patch in sql/released/inbox--*.sql.patch; do
+        version=$(basename "${patch#*--}" .sql.patch)
+        scripts/released-inbox.sh "$version" | sha256sum | sed "s/-\$/inbox--$version.sql/"
+    done
+    (cd sql/released && sha256sum -- *.sql)
+}
+
+diff sql/released/SHA256SUMS <(checksums) ||
+    fail "sql/released differs from its SHA256SUMS. A released script never changes: change sql/upgrade instead"
 say "$(wc -l <sql/released/SHA256SUMS) released scripts are unchanged"
 
 library=$("$PG_CONFIG" --pkglibdir)/$extension.so

@@ -53,6 +53,7 @@ install_from_conda() {
 have cargo || fail "cargo is missing: install Rust"
 packages=()
 have cc || packages+=(gcc libc6-dev)
+have patch || packages+=(patch)
 have make || packages+=(make)
 have pkg-config || packages+=(pkg-config)
 compgen -G "${LIBCLANG_PATH:-/usr/lib/llvm*/lib}/libclang*.so*" >/dev/null || packages+=(libclang-dev)

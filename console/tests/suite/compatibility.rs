@@ -1,16 +1,12 @@
 //! The console with inboxes, links and scripts of other versions.
 
-use inbox_test_support::Database;
+use inbox_test_support::{Database, releases::RELEASED_INBOX_SQL};
 
 use crate::{Console, INBOX, SHOP, cluster, shop};
 
 #[test]
 fn an_older_inbox_gets_a_request_to_upgrade() {
-    for script in [
-        include_str!("../../../sql/released/inbox--0.3.0.sql"),
-        include_str!("../../../sql/released/inbox--0.4.0.sql"),
-        include_str!("../../../sql/released/inbox--0.5.0.sql"),
-    ] {
+    for script in &RELEASED_INBOX_SQL[..3] {
         let database = Database::on(cluster());
         database.execute(&format!(
             "DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script};
@@ -42,7 +38,7 @@ fn an_older_inbox_gets_a_request_to_upgrade() {
 #[test]
 fn an_inbox_of_0_6_0_needs_no_upgrade() {
     let database = Database::on(cluster());
-    let script = include_str!("../../../sql/released/inbox--0.6.0.sql");
+    let script = RELEASED_INBOX_SQL[3];
     database.execute(&format!(
         "DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script}"
     ));

@@ -13,14 +13,19 @@ use inbox_fuzz::{
 };
 
 const INBOX_SQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/inbox.sql");
-const INBOX_0_4_0: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../sql/released/inbox--0.4.0.sql"
-);
-const INBOX_0_5_0: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../sql/released/inbox--0.5.0.sql"
-);
+
+/// Returns the `inbox.sql` of a released version, as a temporary file.
+fn released(version: &str) -> tempfile::TempPath {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../scripts/released-inbox.sh"
+    );
+    let mut command = std::process::Command::new(script);
+    command.arg(version).stdout(file.reopen().unwrap());
+    assert!(command.status().unwrap().success());
+    file.into_temp_path()
+}
 
 /// Runs the same histories on every machine.
 fn short_run(install: Installation) -> Summary {
@@ -198,7 +203,7 @@ fn known_faults_are_recognized() {
     let broken_by = |file: &str| replay(&file.into(), &histories).unwrap();
 
     assert_eq!(
-        broken_by(INBOX_0_4_0),
+        broken_by(released("0.4.0").to_str().unwrap()),
         faults.map(|(rule, _)| Some(rule.to_owned()))
     );
     assert_eq!(broken_by(INBOX_SQL), [None, None, None, None]);
@@ -268,7 +273,7 @@ fn known_faults_of_the_protocol_are_recognized() {
     .unzip();
     let broken_by = |file: &str| replay(&file.into(), &histories).unwrap();
 
-    assert_eq!(broken_by(INBOX_0_5_0), rules);
+    assert_eq!(broken_by(released("0.5.0").to_str().unwrap()), rules);
     assert_eq!(broken_by(INBOX_SQL), vec![None; rules.len()]);
 }
 

@@ -1,51 +1,5 @@
--- sequential_inbox 0.6.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
---
--- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
--- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
--- docs/managed.md explains the rest.
-DO $install$
-DECLARE
-    home         text := quote_ident(
-        coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
-    others       text;
-    installed    text;
-    search_path  text := current_setting('search_path');
-    min_messages text := current_setting('client_min_messages');
-    statement    text;
-BEGIN
-    IF home IS NULL OR translate(home, '''$' || chr(92), '') <> home THEN
-        RAISE invalid_schema_name USING
-            MESSAGE = 'the inbox needs a schema whose name has no quote, dollar sign or backslash',
-            HINT = 'Choose one with SET inbox_install.schema = ''inbox''.';
-    ELSIF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox') THEN
-        RAISE duplicate_object USING
-            MESSAGE = 'this database already has the extension sequential_inbox',
-            HINT = 'Use the extension. It contains everything that this file installs.';
-    ELSIF to_regnamespace(home) IS NULL THEN
-        EXECUTE 'CREATE SCHEMA ' || home;
-    ELSIF to_regprocedure(home || '.inbox_version()') IS NOT NULL THEN
-        EXECUTE format('SELECT %s.inbox_version()', home) INTO installed;
-        IF string_to_array(installed, '.')::integer[] > string_to_array('0.6.0', '.')::integer[] THEN
-            RAISE object_not_in_prerequisite_state USING
-                MESSAGE = format('the schema %s has the newer version %s of the inbox', home, installed),
-                DETAIL = 'This file has version 0.6.0.',
-                HINT = 'Run the file of that version.';
-        END IF;
-    END IF;
-
-    PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
-    SELECT string_agg(c.relnamespace::regnamespace::text, ', ' ORDER BY c.oid) INTO others
-    FROM pg_class c WHERE c.relname = 'inbox_claim_ring';
-    IF others IS NOT NULL AND to_regclass(home || '.inbox_claim_ring') IS NULL THEN
-        RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', home, others USING
-            DETAIL = 'Inboxes do not share their claims.',
-            HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema before you run this file.';
-    END IF;
-
-    PERFORM set_config('client_min_messages', 'warning', true);
-    -- Each statement begins on a new line, and is run alone: Citus sends the text of some to other servers, and an
-    -- error shows it. This file has no question mark, because some drivers take each one for a parameter.
-    FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
+-- Operators and types come from pg_catalog, whatever the schema of the extension contains.
+SET LOCAL search_path TO pg_catalog, pg_temp;
 
 -- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares
 -- with this.
@@ -153,6 +107,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         'inbox_stat_reset(boolean)']),
     ('public', 'owner', 'standalone', ARRAY[
         'inbox_version()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_other_types(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_look_up(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotated_type(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_suspects()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_require_read_committed()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_refuse_to_strand(sequence_type, sequence_type)']),
@@ -174,6 +131,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'monitor', 'both', ARRAY['_inbox_instance_samples()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_claim_samples()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_status_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_snapshot_samples()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_start_over(sequenced_message)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_force(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_status()']),
@@ -227,12 +185,13 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_stream_retention(text, text[], interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_retention()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_longest_retention()']),
     ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_sealed(text, text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claims(text, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_insert_new_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_new_claims(text, text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_has(text, text)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)']),
@@ -266,19 +225,22 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_ring_name(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claiming_instance(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_claimed(sequence_type, text, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_is_claimed_as(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reserve_names(text[], text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_bind_to_type(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_insert_claim(sequence_type, text, text, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_stream_claim(text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_delete_claim(sequence_type, text, text, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_forget_claim(sequence_type, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_in_ring(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_attributes(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_renew_claims(text, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_renew_old_claims(text, text[], timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_mark_processed(sequence_type, text, text, timestamp with time zone, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_remember_attempts(text, text, boolean, integer)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_annotate_claim(text, text, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotate_claim(text, text, boolean, jsonb, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_mark_skipped(text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_own_write(xid)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_own_claim(sequence_type, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_claims(text, boolean)']),
@@ -328,24 +290,41 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_declaration_for(text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_admit(sequence_type, sequence_instance, text, text, text, bigint, boolean, boolean)']),
+        '_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_claim_then_decide(sequence_type, sequence_instance, text, sequenced_message, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_decide_then_claim(sequence_type, sequence_instance, text, sequenced_message, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit(sequence_type, sequence_instance, text, sequenced_message, boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_end_of_line(bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_neighbours(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_later_retry(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sort_dead_letters(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rejoin_line(sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_line(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], bigint[], integer[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_batch(sequence_type, text[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_find_runs(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_find_runs(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out_records(sequence_type, bigint[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_insert_records(text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], big'
+        'int[], boolean)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[]'
         ', text[], bigint[])']),
@@ -354,6 +333,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_have_line(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_of_type(sequence_type, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_blocker(sequence_type, bigint, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_follow_stored(sequence_type, bigint, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_releasable(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_are_complete(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_conditions_wait_for(sequence_type, bigint, text[])']),
@@ -368,8 +348,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_check_type(text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_recording(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_has_positions(sequence_type)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_uses_lines(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_line(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_follows_stored(sequence_type, sequence_instance, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ended_reason(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_decide(sequence_type, sequence_instance, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
@@ -378,45 +360,57 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_is_complete(sequence_type, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_waits_for(bigint, text[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_skip_may_release(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reject_waiting(sequence_type, bigint, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean)']),
+        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_completed_by_batch(sequence_type, bigint[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_remove_leftovers(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_removable_instances(bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_keep_streams(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_overdue_instances(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_messages(integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_find_behind_lines(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_store_incoming(sequence_type, text[], text[], text[], text[], bigint[], bigint[], text[], bytea[],'
+        ' bytea[], jsonb[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_batch(sequence_type, bigint[], bigint[], text[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_settle(sequence_type, bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_no_instance(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_instance(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_given_instance(bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_instance_expiry(sequence_type)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_position(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_create_instance(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_was_cut_off(sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
     ('internal', 'any', 'both', ARRAY['_inbox_close_instances(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_message_has_passed(bigint)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_accept(sequence_type, sequenced_message, bytea, sequence_instance, bigint, text, text, text, boole'
-        'an, boolean)']),
+        '_inbox_store_decided(sequence_type, sequence_instance, sequenced_message, bytea, boolean, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_accept(sequence_type, sequence_instance, sequenced_message, bytea, text, text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_requeue_all(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_try_requeue(sequence_type, bigint[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_processed_here(text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, sequenced_message)']),
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, boolean, sequenced_messa'
+        'ge)']),
     ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_dead(text, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
@@ -435,19 +429,23 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
         '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_position_of_duplicate(sequence_type, sequence_instance, sequenced_message, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_lack_position(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reuses_id(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_reused_id(text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_duplicate(sequence_type, text, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_releasable(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_follows_stored(sequence_type, sequence_instance, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_is_complete(sequence_type, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_position_waits_for(bigint)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_of_gap(sequence_type, sequence_instance)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_position_plan(bigint[], bigint[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_plan(bigint[], bigint[], integer[], boolean, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_new_message(text, text, bigint, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_without_content(sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_size(bytea, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_find_message(text, text, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_storing_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_error_entry(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_probe_record(text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_resolve_failure(text, text, bigint)']),
@@ -457,60 +455,97 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY[
         '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_ordinary_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb'
-        '[])']),
+        '_inbox_valid_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_any_changes_context(text[], text[], text[], integer[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], integer[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_contexts(sequence_type, text, text[], text[], text[], bigint[], integer[], integer[], integer'
+        '[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decline_all(sequence_type, text[], integer[], text, boolean[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[],'
         ' jsonb[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_rest_of_batch(boolean[], text[], text[], text[])']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])']),
-    ('internal', 'any', 'both', ARRAY['_inbox_check_not_stored_since(text[], text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_probe_names(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_admit_plain(text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_failed_meanwhile()']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_admit_delivery(sequence_type, text, sequenced_message, bytea, text[], boolean, text)']),
+        '_inbox_put_incoming(sequence_type, bigint, text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_to_context(text, sequence_type, sequence_instance, text, sequenced_message, bytea, text[], b'
+        'oolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_delivery(text, sequence_type, text, sequenced_message, bytea, text[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_screened(text, sequence_type, text, sequenced_message, bytea, text[])']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_was_payload_passed(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, boolean)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_no_payload()']),
     ('internal', 'any', 'both', ARRAY['_inbox_payload(bytea, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_consumer_declaration(text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_key_type(boolean, text, text, text)']),
-    ('internal', 'any', 'both', ARRAY[
-        '_inbox_delivery(sequence_type, text, text, text, boolean, text, bigint, bytea, jsonb)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_message_type(boolean, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delivery(sequence_type, text, text, text, text, bigint, bytea, jsonb)']),
     ('internal', 'any', 'both', ARRAY['_inbox_substitute_id(text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_substitute_id(text)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_note_resend(bigint, bytea)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_survey(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_current_claim_names(boolean, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_validate(sequence_type, text, text, sequenced_message, bytea, boolean, boolean, boolean, bigint, b'
-        'oolean)']),
+        '_inbox_due_messages(text, text[], text[], text[], text[], bigint, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_due(bigint[], bigint[], boolean, integer)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_screen(sequence_type, text, text, sequenced_message, bytea, text, boolean, text, boolean)']),
+        '_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_retry_policy(integer, interval)']),
     ('internal', 'any', 'both', ARRAY['_inbox_backoff(integer, integer, interval)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, text, text, integer, inte'
-        'rval)']),
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, boolean, text, integer, i'
+        'nterval)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], boolean, text)']),
+        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], text, text)']),
     ('internal', 'any', 'both', ARRAY[
-        '_inbox_fail_delivery(text, text, text, bytea, text, bigint, bytea, jsonb, text, text, text, integer, inte'
-        'rval)']),
+        '_inbox_fail_stored(bigint, text, sequenced_message, bytea, text, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_delivery(sequence_type, text, text, sequenced_message, bytea, text, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_general_path(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
     ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
-    ('internal', 'any', 'both', ARRAY['_inbox_due_messages(text, text[], text[], text[], bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_plain(text, sequence_type, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_arrival(sequence_type, text, sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_position(sequence_type, bigint, text, sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_in_order(text, sequence_type, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_path(text, sequence_type, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_paused(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
     ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease_runs(sequence_type, text, text[], text[], integer, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
         '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_resend(bigint, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_bind_id(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_sort_out_duplicate(text, sequence_type, text, sequenced_message, boolean, text[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_check_identity(sequence_type, text, sequenced_message, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_fit(sequence_type, sequenced_message, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_screen(text, sequence_type, text, text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_yielding(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_yield(bigint, interval, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease_suspect(sequence_type, text, text[], text[], bigint, interval, timestamp with time zone)']),
     ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_take_message(text, text, text, bytea, text, bigint, bytea, jsonb, text)']),
@@ -556,6 +591,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -578,6 +614,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
     ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
         NULL),
+    ('any', 'SELECT', '{_inbox_retries_by_time, _inbox_incoming_by_type}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -648,7 +685,8 @@ $$;
 
 -- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
 -- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
--- rest.
+-- rest. A call that has waited for the upgrade goes on in its old body. If that would be wrong with the new version of
+-- an internal function, give it a new name, so that the call fails and is repeated.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -670,62 +708,6 @@ BEGIN
         EXECUTE 'DROP ROUTINE ' || unused;
     END LOOP;
 END $$;
--- Refuses to replace or adopt an object that is not the inbox's. It runs no code of the installed version, because a
--- superuser who moves an inbox to the extension cannot trust it.
-DO $$
-DECLARE
-    home      regclass := to_regclass('@extschema@.sequenced_message');
-    -- NULL if the inbox was an extension until now, which has all objects.
-    installed integer[] := string_to_array(substring(
-        pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
-    obstacles text;
-BEGIN
-    SELECT string_agg(o.identity, '; ' ORDER BY o.identity) INTO obstacles
-    FROM @extschema@._inbox_objects() o
-    JOIN jsonb_to_recordset(current_setting('inbox_install.snapshot')::jsonb)
-        AS s (catalog oid, id oid, column_name name) ON (s.catalog, s.id) = (o.catalog, o.id) AND s.column_name IS NULL
-    CROSS JOIN obj_description(o.id, o.catalog::regclass::name) AS comment
-    WHERE o.edition <> 'extension' AND CASE
-        WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = home AND a.attname = 'idempotence_id')
-            THEN true     -- there is no inbox yet
-        WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
-        -- Internal objects have this comment, unless the inbox was restored without any.
-        WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
-            THEN comment IS DISTINCT FROM 'internal' AND obj_description(home, 'pg_class') IS NOT NULL
-        -- The version that has added each public object.
-        ELSE installed < CASE
-            WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'
-            WHEN o.name ~ '^inbox_(take|put|done|poll|record_failure|fail_attempt|receive_batch|reset|run_housekeeping)'
-                OR o.name ~ '^inbox_(consumers|metrics|settings|.*_status)$|former_type' THEN '{0,5}'
-            WHEN o.name ~ '^inbox_(claim_(kept|returned|run)|messages|packed)'
-                OR o.identity ~ '[(].*uuid' AND o.identity !~ 'claim[(]text,uuid[)]' THEN '{0,4}'::integer[]
-        END
-    END;
-    IF obstacles IS NOT NULL THEN
-        RAISE duplicate_object USING
-            MESSAGE = 'the schema has other objects with the names of the inbox''s',
-            DETAIL = obstacles,
-            HINT = 'Rename them, or give the inbox a schema of its own.';
-    END IF;
-END $$;
--- The same version may run again while consumers work, so it only replaces its functions.
-DO $$
-BEGIN
-    IF to_regprocedure('@extschema@.inbox_version()') IS NULL THEN
-        RETURN;
-    ELSIF @extschema@.inbox_version() <> '0.6.0' THEN
-        PERFORM @extschema@._inbox_drop_internals(keep => '{}');
-    END IF;
-END $$;
-
-CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
-LANGUAGE sql RETURN '0.6.0';
-COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
--- A session can only switch its notifications off. All other settings are in the table inbox_setting.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
-LANGUAGE sql STABLE RETURN CASE
-    WHEN name = 'notify' AND current_setting('sequential_inbox.notify', true) = 'off' THEN 'off'
-END;
 -- The tables of the inbox.
 --
 -- Two rows hold the state of a message: its claim, and its record in sequenced_message.
@@ -735,9 +717,9 @@ END;
 --     none            none               is unknown, or its claim was given back
 --     not processed   none               was claimed with inbox_claim()
 --     not processed   WAITING or READY   waits for its predecessors, or for a consumer
---     not processed   INCOMING           was put while its instance was locked, and has no place yet
+--     not processed   INCOMING           was stored without its instance's lock, and has no place yet
 --     processed       none               was processed
---     processed       SKIPPED            was skipped by an operator
+--     processed       SKIPPED            was skipped by an operator. Either row can expire first
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
 --
 -- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
@@ -757,6 +739,9 @@ END;
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
+--   * A value has one name in all internal functions; sql/README.md lists them. A header explains the others.
+--   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
+--     A public function therefore declares them again with the default collation, or names that in each call.
 --   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
 --     rewrite the table.
 --   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
@@ -908,7 +893,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
     'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
 COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
     'position ordering: positions before next_position that were not processed';
-COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance';
+COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance: the odd numbers';
 COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
@@ -921,6 +906,7 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
     attempts             integer,
     CONSTRAINT sequential_inbox_idempotence_pkey PRIMARY KEY (message_type, idempotence_id)
 );
+ALTER TABLE @extschema@.sequential_inbox_idempotence ADD COLUMN IF NOT EXISTS attributes jsonb;
 CREATE INDEX IF NOT EXISTS sequential_inbox_idempotence_sequence_instance_id
     ON @extschema@.sequential_inbox_idempotence (sequence_instance_id, message_type);
 COMMENT ON TABLE @extschema@.sequential_inbox_idempotence IS 'Claims of sequenced messages';
@@ -932,6 +918,7 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.created_at IS 'when t
 COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.processed_at IS
     'when the inbox handed it out or an operator skipped it; NULL: not yet';
 COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures before this claim';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attributes IS 'what inbox_annotate() stored';
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
@@ -972,17 +959,28 @@ ALTER TABLE @extschema@.sequenced_message
     ADD COLUMN IF NOT EXISTS leased_until timestamptz,
     ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false,
     ADD COLUMN IF NOT EXISTS conflicts integer NOT NULL DEFAULT 0,
-    ADD COLUMN IF NOT EXISTS arrival_id bigint;
+    ADD COLUMN IF NOT EXISTS arrival_id bigint,
+    ADD COLUMN IF NOT EXISTS yields_since timestamptz,
+    ADD COLUMN IF NOT EXISTS yields_until timestamptz;
 CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_line
     ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
--- The next three belong to the views _inbox_due, _inbox_retries and _inbox_incoming.
-CREATE INDEX IF NOT EXISTS sequenced_message_queue ON @extschema@.sequenced_message (
-    message_type, (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
-    coalesce(leased_until, next_attempt_at), id) WHERE next_attempt_at IS NOT NULL;
-CREATE INDEX IF NOT EXISTS sequenced_message_retries ON @extschema@.sequenced_message (sequence_instance_id, position)
-    WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+-- The next five belong to the views at the top of ordering/lines.sql.
+CREATE INDEX IF NOT EXISTS sequenced_message_queues ON @extschema@.sequenced_message (
+    coalesce(invalid ->> 'consumer', message_type), (sequence_instance_id IS NULL),
+    (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
+    coalesce(leased_until, next_attempt_at), id)
+    WITH (fillfactor = 100)     -- a queue only grows at its end
+    WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_order
+    ON @extschema@.sequenced_message (sequence_instance_id, position, id)
+        WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_time
+    ON @extschema@.sequenced_message (sequence_instance_id, next_attempt_at)
+        WHERE (state <> 'FAILED' OR next_attempt_at IS NULL) IS FALSE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming_type
+    ON @extschema@.sequenced_message (message_type, sequence_instance_id) WHERE (state <> 'INCOMING') IS FALSE;
 CREATE INDEX IF NOT EXISTS sequenced_message_incoming
     ON @extschema@.sequenced_message (sequence_instance_id, coalesce(arrival_id, id))
         WHERE (state = 'INCOMING') IS TRUE;
@@ -992,13 +990,15 @@ CREATE INDEX IF NOT EXISTS sequenced_message_leased
 CREATE INDEX IF NOT EXISTS sequenced_message_invalid
     ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL))
         WHERE invalid IS NOT NULL;
-CREATE INDEX IF NOT EXISTS sequenced_message_ended ON @extschema@.sequenced_message (state_changed_at)
+CREATE INDEX IF NOT EXISTS sequenced_message_expiry ON @extschema@.sequenced_message (state_changed_at)
     WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
-      AND (state = 'FAILED' AND next_attempt_at IS NULL
-          OR state = 'SKIPPED' AND (last_error IS NOT NULL OR errors <> '[]'));
+      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED');
+DROP INDEX IF EXISTS @extschema@.sequenced_message_ended;     -- of 0.6.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
 DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
+DROP INDEX IF EXISTS @extschema@.sequenced_message_queue;     -- of 0.6.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_retries;
 COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
 COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
 COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
@@ -1039,15 +1039,22 @@ COMMENT ON COLUMN @extschema@.sequenced_message.conflicts IS
     'deadlocks, lock timeouts and serialization failures in a row';
 COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
     'if it was resent with another context: orders it instead of id';
+COMMENT ON COLUMN @extschema@.sequenced_message.yields_since IS
+    'if it is to be delivered alone: another delivery was alone at this time, so other due messages go first';
+COMMENT ON COLUMN @extschema@.sequenced_message.yields_until IS
+    'until when they go first; NULL: no poll has come to it yet';
 COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
 COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
     'finds the messages of a consumer whose type may not be declared';
-COMMENT ON INDEX @extschema@.sequenced_message_ended IS 'finds dead letters and error texts whose retention is over';
-COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message';
+COMMENT ON INDEX @extschema@.sequenced_message_expiry IS
+    'finds the dead letters and skipped messages that expire first';
+COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message: the even numbers';
 COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
 COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
-COMMENT ON INDEX @extschema@.sequenced_message_queue IS 'what can be handed out, by its due time';
-COMMENT ON INDEX @extschema@.sequenced_message_retries IS 'the retries of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_queues IS 'what can be handed out, by its due time';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_order IS 'the retries of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_time IS 'the retries of an instance, by their due time';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming_type IS 'finds the instances with messages without a place';
 COMMENT ON INDEX @extschema@.sequenced_message_incoming IS 'messages without a place';
 -- Checks of arguments.
 
@@ -1317,6 +1324,87 @@ COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS
     'how many attempts in a row to lock the ring and its tables have failed';
 COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
     'the virtual transactions that had claims when an attempt with the longest timeout began';
+-- Instances get odd ids and messages even ones. The operator functions take a bare bigint, so with a shared id,
+-- inbox_skip() in place of inbox_skip_gap() would erase an unrelated message. Older versions counted both from 1, and
+-- both therefore go on behind the highest id of either.
+--
+-- Citus cannot alter a distributed sequence, and gives it a new start on each node.
+DO $$
+DECLARE
+    is_split boolean;
+    next_odd bigint;
+BEGIN
+    SELECT bool_and(p.seqincrement = 2 AND s.last_value % 2 = s.parity), max(s.last_value + s.is_called::integer) | 1
+    INTO is_split, next_odd
+    FROM (
+        SELECT i.tableoid, i.last_value, i.is_called, 1 FROM @extschema@.sequence_instance_id_seq i
+        UNION ALL
+        SELECT m.tableoid, m.last_value, m.is_called, 0 FROM @extschema@.sequenced_message_id_seq m
+    ) AS s (id, last_value, is_called, parity)
+    JOIN pg_sequence p ON p.seqrelid = s.id;
+    IF NOT is_split AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        EXECUTE 'ALTER SEQUENCE @extschema@.sequence_instance_id_seq INCREMENT 2 START 1 RESTART ' || next_odd;
+        EXECUTE 'ALTER SEQUENCE @extschema@.sequenced_message_id_seq INCREMENT 2 START 2 RESTART ' || next_odd + 1;
+    END IF;
+END $$;
+-- Keeps the content of messages out of pg_stats. ANALYZE copies values there, and keeps them after their rows are gone.
+--
+-- SET STATISTICS 0 stops that, but leaves what is there. The owner of a table can only remove it by altering the
+-- column's type. The same type needs no rewrite, but no view may read the column. Our views are therefore replaced by
+-- stubs, which keep their privileges and the views of users on top. This must run before the script defines them again.
+DO $$
+DECLARE
+    content record;
+    stub    text;
+BEGIN
+    FOR content IN
+        SELECT a.attrelid::regclass AS relation, a.attname AS name, a.attnum, a.attstattarget,
+            concat(format_type(a.atttypid, a.atttypmod), ' COLLATE ' || nullif(a.attcollation, 0)::regcollation)
+                AS type,
+            EXISTS (
+                SELECT FROM pg_stats s
+                WHERE (s.schemaname, s.tablename, s.attname) = (n.nspname, c.relname, a.attname)
+                  AND (s.most_common_vals IS NOT NULL OR s.histogram_bounds IS NOT NULL)) AS has_values
+        FROM (VALUES
+            ('{sequenced_message}'::text[],
+                '{payload, message_key, headers, label, last_error, errors, invalid}'::name[]),
+            ('{sequential_inbox_idempotence, inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept}',
+                '{attributes}')) AS l (tables, columns)
+        CROSS JOIN unnest(l.tables) AS t (name)
+        JOIN pg_class c ON c.oid = ('@extschema@.' || t.name)::regclass
+        JOIN pg_namespace n ON n.oid = c.relnamespace
+        JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ANY (l.columns)
+    LOOP
+        IF to_regclass('pg_dist_partition') IS NOT NULL THEN     -- Citus cannot do this to a distributed table
+            CONTINUE WHEN EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = content.relation);
+        END IF;
+        IF content.attstattarget IS DISTINCT FROM 0 THEN
+            EXECUTE format('ALTER TABLE %s ALTER %I SET STATISTICS 0', content.relation, content.name);
+        END IF;
+        CONTINUE WHEN NOT content.has_values;
+        BEGIN
+            FOREACH stub IN ARRAY ARRAY(
+                SELECT format('CREATE OR REPLACE VIEW %s AS SELECT %s', o.identity, string_agg(
+                    format('NULL::%s %s AS %I', format_type(a.atttypid, a.atttypmod),
+                        'COLLATE ' || nullif(a.attcollation, 0)::regcollation, a.attname), ', ' ORDER BY a.attnum))
+                FROM @extschema@._inbox_objects() o
+                JOIN pg_attribute a ON a.attrelid = o.id
+                WHERE o.kind = 'VIEW' AND EXISTS (
+                    SELECT FROM pg_rewrite r JOIN pg_depend d ON (d.classid, d.objid) = (r.tableoid, r.oid)
+                    WHERE r.ev_class = o.id AND d.refobjid = content.relation AND d.refobjsubid = content.attnum)
+                GROUP BY o.identity)
+            LOOP
+                EXECUTE stub;
+            END LOOP;
+            EXECUTE format('ALTER TABLE %s ALTER %I TYPE %s', content.relation, content.name, content.type);
+        EXCEPTION     -- older releases of PostgreSQL report some dependent objects as an internal error
+            WHEN feature_not_supported OR internal_error THEN
+                RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
+                    DETAIL = format('Removing them failed: %s.', SQLERRM),
+                    HINT = 'docs/security.md says how to remove them.';
+        END;
+    END LOOP;
+END $$;
 -- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key
 -- there would detect that, but raises 23505 during REINDEX CONCURRENTLY.
 
@@ -1516,7 +1604,8 @@ END $$;
 -- takes longer than running it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
-LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan
+SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     hashes bytea[];
 BEGIN
@@ -1645,6 +1734,22 @@ BEGIN
          FROM @extschema@.sequence_type s WHERE s.name >= ''),
         (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
 END $$;
+
+-- Returns that retention and the stream that asks for it, which is NULL if claim_retention does.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    longest interval := @extschema@._inbox_ring_retention();
+BEGIN
+    retention := longest;
+    IF longest > @extschema@._inbox_read_setting('claim_retention')::interval THEN
+        stream := coalesce(
+            (SELECT min(s.name) FROM @extschema@.sequence_type s
+             WHERE @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention) = longest),
+            (SELECT min(f.sequence_name) FROM @extschema@.sequence_former_type f WHERE f.retention = longest));
+    END IF;
+END $$;
 -- Claims of plain consumers and streams, in a ring of three tables.
 --
 -- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
@@ -1698,7 +1803,10 @@ END $$;
 
 -- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
 -- transaction inserts or deletes the same claim. Takes the gate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text) RETURNS boolean
+--
+--     failures   the value for its column attempts
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text, failures integer DEFAULT NULL)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer;
@@ -1731,16 +1839,16 @@ BEGIN
     ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
         RETURN false;
     ELSIF current_table = 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     ELSIF current_table = 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     ELSE
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key)
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key, failures)
             ON CONFLICT DO NOTHING;
     END IF;
     RETURN FOUND;
@@ -1750,7 +1858,8 @@ END $$;
 -- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
 -- Expects the gate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
-LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan
+SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     claim  record;
     sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p
@@ -1823,19 +1932,25 @@ END $$;
 -- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
 -- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
 -- them since. Expects the gate.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[]) RETURNS void
+--
+--     failures   for each claim, the value for its column attempts
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[], failures integer[])
+RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     CASE @extschema@._inbox_enter_ring() % 3
     WHEN 0 THEN
-        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
     WHEN 1 THEN
-        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
     WHEN 2 THEN
-        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id)
-        SELECT type, key FROM unnest(keys) AS key WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
     END CASE;
 END $$;
 
@@ -1901,7 +2016,10 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Deletes the claim of a plain consumer. Returns its attempts as "failures". Takes the gate, and locks the claim.
+-- Deletes the claim of a plain consumer. Takes the gate, and locks the claim.
+--
+--     even_processed   whether it also deletes a claim that has a time of processing
+--     failures         the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
     type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
 LANGUAGE plpgsql AS $$
@@ -1953,7 +2071,8 @@ COMMENT ON VIEW @extschema@._inbox_plain_claim IS
 
 -- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
 BEGIN
@@ -1971,7 +2090,8 @@ END $$;
 -- Returns what inbox_claim_ring stores about the runs.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN (
         SELECT array_agg(n.number ORDER BY r.id, n.place)
@@ -2291,7 +2411,7 @@ BEGIN
     EXECUTE format(
         'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
          SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
-         %s AND num_nonnulls(c.attributes, c.processed_at, c.attempts) > 0 FOR KEY SHARE
+         %s AND num_nonnulls(c.attributes, c.processed_at, nullif(c.attempts, 0)) > 0 FOR KEY SHARE
              ON CONFLICT DO NOTHING', claims);
     EXECUTE format(
         'SELECT min(c.claimed_at), max(c.claimed_at), '
@@ -2372,9 +2492,13 @@ END $$;
 -- table is full, it is enough that the claims of the other one are packed.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    retention interval := @extschema@._inbox_read_setting('claim_retention');
+    now       timestamptz := clock_timestamp();
+    -- Months and days vary in length. In seconds, this agrees with _inbox_has_expired(), which counts back from now.
+    retention interval := make_interval(
+        secs => date_part('epoch', now - (now - @extschema@._inbox_ring_retention())));
 BEGIN
     RETURN least(
         greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),
@@ -2457,10 +2581,6 @@ BEGIN
         ring.packed_at := NULL;
     ELSIF ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at) THEN
         PERFORM @extschema@._inbox_empty_table(oldest);
-        DELETE FROM @extschema@.sequenced_message m
-        WHERE m.sequence_instance_id IS NULL AND m.state = 'SKIPPED' AND NOT EXISTS (
-            SELECT FROM @extschema@._inbox_plain_claim c
-            WHERE c.consumer = m.message_type AND c.message_id = m.idempotence_id);
         ring.generation := ring.generation + 1;
         ring.oldest_sealed_at := ring.sealed_at;
         ring.sealed_at := now;
@@ -2561,17 +2681,11 @@ BEGIN
     DELETE FROM @extschema@.inbox_claim_returned b
     WHERE has_all_runs
       AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
-    WITH expired AS (
-        DELETE FROM @extschema@.inbox_claim_kept c
-        WHERE c.ctid = ANY (ARRAY(
-            SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
-            ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED))
-        RETURNING c.consumer, c.message_id),
-    skipped AS (
-        DELETE FROM @extschema@.sequenced_message m USING expired e
-        WHERE m.message_type = e.consumer AND m.idempotence_id = e.message_id AND m.sequence_instance_id IS NULL
-          AND m.state = 'SKIPPED')
-    SELECT count(*) INTO removed FROM expired;
+    DELETE FROM @extschema@.inbox_claim_kept c
+    WHERE c.ctid = ANY (ARRAY(
+        SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
+        ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED));
+    GET DIAGNOSTICS removed = ROW_COUNT;
     RETURN removed;
 END $$;
 -- Finds what is wrong with the ring and its runs.
@@ -2638,7 +2752,8 @@ END $$;
 -- snapshot, which keeps housekeeping from emptying what it needs. It blocks no claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems()
 RETURNS TABLE (problem text, consumer text, message_id text)
-LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
+LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off
+SET plan_cache_mode TO force_generic_plan AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring;
     runs bigint[] := @extschema@._inbox_ready_runs();
@@ -2670,8 +2785,10 @@ END $$;
 -- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
 -- then only has old claims.
 --
--- "declared" is the declaration of the sequence. For a plain consumer, it and the instance are NULL, and "type" is its
--- name.
+-- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
+-- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
+--
+-- For a plain consumer, the declaration and the instance are NULL, and its name stands in for the message type.
 
 -- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
@@ -2727,7 +2844,10 @@ DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
     IF declared.name IS NOT NULL THEN
-        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
+        -- With "=", a plan for a tiny table may as well choose the index of the instances, and then reads all claims of
+        -- the type. Only the primary key has this order.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id BETWEEN key AND key ORDER BY c.idempotence_id LIMIT 1;
         IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
             PERFORM FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
@@ -2736,9 +2856,9 @@ BEGIN
     RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
 END $$;
 
--- Whether a message is claimed under one of these claim names. Takes the gate, and the claims under the names of
--- streams.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed_as(claim_names text[], key text) RETURNS boolean
+-- Makes sure that a message has no claim under any of these names, and returns false if it has one. Until this
+-- transaction ends, other deliveries under the name of a stream wait for it. Takes the gate, and those claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reserve_names(claim_names text[], key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -2747,19 +2867,19 @@ BEGIN
         IF @extschema@._inbox_is_stream_name(name)
             AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
         THEN
-            RETURN true;
+            RETURN false;
         ELSIF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stream_name(name) THEN
             CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
-            RETURN true;
+            RETURN false;
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
-            RETURN true;
+            RETURN false;
         END IF;
         -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
         -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
         -- needs to take both names.
         PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
     END LOOP;
-    RETURN false;
+    RETURN true;
 END $$;
 
 -- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
@@ -2790,7 +2910,8 @@ BEGIN
         -- This raises 40001 if the claim was given back after the snapshot.
         PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key
         FOR KEY SHARE;
-        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key, CASE purpose WHEN 'stored' THEN 0 END)
+        THEN
             RETURN false;
         ELSIF purpose <> 'claimed' THEN
             RETURN true;
@@ -2806,9 +2927,12 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. "purpose" is
--- 'processed', 'stored' (the caller writes a record) or 'claimed' (by inbox_claim(), so that inbox_fail() can give it
--- back). Expects the declarations to be locked, and takes the gate.
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. Expects the
+-- declarations to be locked, and takes the gate.
+--
+--     purpose   'processed'   the message runs now
+--               'stored'      the caller writes a record
+--               'claimed'     inbox_claim() has made it, so inbox_fail() must be able to give it back
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
 RETURNS boolean
@@ -2818,9 +2942,39 @@ SELECT CASE
         ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
--- Gives a claim back, unless its message is processed or belongs to another instance. Returns its attempts as
--- "failures". The ring does not know either for a stream: there, the claim is only deleted if the caller knows that the
--- message "is_unfinished". Expects the instance to be locked, and locks the claim.
+-- Does the same with fewer statements, for a message of a stream that runs now, at READ COMMITTED. Takes the gate.
+--
+--     may_be_plain   whether a claim of the plain consumer with the name of the type also makes it a duplicate. Such a
+--                    delivery takes both names, so it has either committed by now, or will wait for this claim
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_stream_claim(type text, key text, may_be_plain boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_stream_name(type);
+    others    record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        RETURN false;
+    END IF;
+    SELECT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key) AS in_table,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.place < 3 AND c.consumer = type AND c.message_id = key) AS in_ring,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) AS may_be_packed
+    INTO others;
+    IF others.in_table OR others.in_ring OR others.may_be_packed AND @extschema@._inbox_is_packed(type, key) THEN
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Gives a claim back, unless its message is processed or belongs to another instance. Expects the instance to be
+-- locked, and locks the claim.
+--
+--     is_unfinished   whether the caller knows that neither is so. The ring cannot tell for a stream, so otherwise such
+--                     a claim stays
+--     failures        the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
     OUT is_deleted boolean, OUT failures integer)
@@ -2868,14 +3022,22 @@ BEGIN
     END IF;
     PERFORM @extschema@._inbox_enter_ring();
     claimed := ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
           AND (SELECT true FROM @extschema@._inbox_plain_claim c
-              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.id LIMIT 1));
+              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.key LIMIT 1));
     IF cardinality(claimed) < cardinality(keys) THEN
         claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
     END IF;
     RETURN claimed;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_attributes(ring_name text, key text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.attributes FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = key
+        ORDER BY c.place DESC LIMIT 1);
 END $$;
 
 -- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
@@ -2885,15 +3047,20 @@ LANGUAGE plpgsql AS $$
 DECLARE
     current_table integer := @extschema@._inbox_enter_ring() % 3;
     key           text;
+    annotated     jsonb;
 BEGIN
     FOREACH key IN ARRAY ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE (
             SELECT true FROM @extschema@._inbox_plain_claim c
-            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.id) IS NULL)
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.key) IS NULL)
     LOOP
+        annotated := @extschema@._inbox_ring_attributes(ring_name, key);
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+        IF annotated IS NOT NULL THEN
+            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, annotated);
+        END IF;
     END LOOP;
 END $$;
 
@@ -2921,8 +3088,11 @@ BEGIN
     END IF;
 END $$;
 
--- Marks the claim of a stored message as processed. In the ring, the time is only written "with_time": such a claim is
--- never packed. Expects the instance or the record to be locked, and locks the claim.
+-- Marks the claim of a stored message as processed. Expects the instance or the record to be locked, and locks the
+-- claim.
+--
+--     stored_since   when the record was created
+--     with_time      whether a claim in the ring gets the time of processing. Such a claim is never packed
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
     declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
 RETURNS void
@@ -2960,19 +3130,34 @@ BEGIN
     END IF;
 END $$;
 
--- Merges attributes into the claim of a plain consumer. Returns false if there is no such claim. Takes the gate, and
--- locks the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(type text, key text, new_attributes jsonb) RETURNS boolean
+-- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would exceed
+-- the given size. Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(
+    type text, key text, is_plain boolean, new_attributes jsonb, max_bytes integer)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    size integer;
+    ring_name text := CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END;
+    merged    jsonb;
 BEGIN
-    SELECT octet_length((coalesce(c.attributes, '{}') || new_attributes)::text) INTO size
-    FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key
-    ORDER BY c.place DESC LIMIT 1;
-    PERFORM @extschema@._inbox_check_limit('attributes', size, 1048576, 'bytes');
-    RETURN @extschema@._inbox_update_plain_claim(type, key, NULL, NULL, new_attributes);
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c
+        SET attributes = coalesce(c.attributes || new_attributes, new_attributes)
+        WHERE c.message_type = type AND c.idempotence_id = key
+        RETURNING c.attributes INTO merged;
+    END IF;
+    IF NOT FOUND AND @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, new_attributes) THEN
+        merged := @extschema@._inbox_ring_attributes(ring_name, key);
+    END IF;
+    PERFORM @extschema@._inbox_check_limit('attributes', octet_length(merged::text), max_bytes, 'bytes');
+    RETURN merged IS NOT NULL;
 END $$;
+
+-- The claim of a skipped message can outlive its record, and must not say then that the message was processed. Takes
+-- the gate, and locks the claim.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_skipped(type text, key text, is_plain boolean) RETURNS boolean
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_annotate_claim(type, key, is_plain, '{"inbox_skipped": true}', NULL) $$;
 
 -- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
 -- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that
@@ -3012,7 +3197,9 @@ BEGIN
     RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
 END $$;
 
--- Whether the ring has claims of this name. A packed claim does not tell its name, so "or_packed" counts each of them.
+-- Whether the ring has claims of this name.
+--
+--     or_packed   whether any packed claim counts, too. Such a claim does not tell its name
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -3044,7 +3231,8 @@ END $$;
 -- claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     unfinished record;
 BEGIN
@@ -3071,7 +3259,8 @@ BEGIN
         DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
     END IF;
 END $$;
--- The claim store for many claims at once. store.sql says where a claim lives.
+-- The claim store for many claims at once. store.sql says where a claim lives. As in ordering/batch.sql, the parameter
+-- ns selects messages from the parallel arrays of a batch.
 
 -- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
 -- ones. Takes the gate.
@@ -3079,7 +3268,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys t
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN @extschema@._inbox_insert_plain_claims(
-        consumer, ARRAY(SELECT DISTINCT id COLLATE "C" FROM unnest(keys) AS id ORDER BY 1));
+        consumer, ARRAY(SELECT DISTINCT key COLLATE "C" FROM unnest(keys) AS key ORDER BY 1));
 END $$;
 
 -- Returns the messages that have a committed claim in sequential_inbox_idempotence.
@@ -3088,17 +3277,17 @@ RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
-        SELECT k.id FROM unnest(keys) AS k (id)
+        SELECT k.key FROM unnest(keys) AS k (key)
         WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
             SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
             ORDER BY c.idempotence_id LIMIT 1) AND (
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.message_type = type AND c.idempotence_id = k.id));
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
+            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.key AND k.key
+            ORDER BY c.idempotence_id LIMIT 1));
 END $$;
 
--- Returns the types of the messages with the subscripts "ns", sorted. Callers loop over this array, and not with FOR
--- over a query: its cursor would get flat copies of the arrays, in which each subscript walks through all elements
--- before it.
+-- Returns the types of the selected messages, sorted. Callers loop over this array, and not with FOR over a query: its
+-- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -3108,30 +3297,29 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the messages with the subscripts "ns" whether they have a committed claim, and NULL for the others. It
--- keeps the gate of the ring, so a claim that it does not find can only appear under the unique key that
--- _inbox_insert_claims() uses.
+-- Returns for the selected messages whether they have a committed claim, and NULL for the others. It keeps the gate of
+-- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
     declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    claimed boolean[] := array_fill(
+    claimed   boolean[] := array_fill(
         CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
-    type    text;
-    ids     text[];
-    known   text[];
-    lookup  jsonb;
-    i       integer;
+    type      text;
+    some_keys text[];
+    known     text[];
+    lookup    jsonb;
+    i         integer;
 BEGIN
     FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
         claimed[i] := false;
     END LOOP;
     FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
-        known := @extschema@._inbox_find_in_table(declared, type, ids);
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
+        known := @extschema@._inbox_find_in_table(declared, type, some_keys);
         IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
-            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), ids);
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), some_keys);
         END IF;
         CONTINUE WHEN known = '{}';
         lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
@@ -3142,30 +3330,30 @@ BEGIN
     RETURN claimed;
 END $$;
 
--- Whether one of the messages "ns" may be claimed or stored under one of these claim names.
+-- Whether one of the selected messages may be claimed or stored under one of these claim names.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[])
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    name text;
-    ids  text[];
+    name      text;
+    some_keys text[];
 BEGIN
     FOREACH name IN ARRAY claim_names LOOP
-        ids := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
-        PERFORM FROM unnest(ids) AS k (id)
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
+        PERFORM FROM unnest(some_keys) AS k (key)
         WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
             (SELECT true FROM @extschema@.sequential_inbox_idempotence c
-                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.id),
+                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.key),
             (SELECT true FROM @extschema@.sequenced_message m
-                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.id LIMIT 1));
-        IF FOUND OR @extschema@._inbox_find_in_ring(name, ids) <> '{}' THEN
+                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.key LIMIT 1));
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, some_keys) <> '{}' THEN
             RETURN true;
         END IF;
     END LOOP;
     RETURN false;
 END $$;
 
--- Does _inbox_insert_claim() for the messages "ns", which _inbox_are_claimed() has not found, sorted by key. Those
+-- Does _inbox_insert_claim() for the selected messages, which _inbox_are_claimed() has not found, sorted by key. Those
 -- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since. Expects
 -- the gate, and the instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
@@ -3173,15 +3361,19 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    in_ring boolean := declared.name IS NULL
+    now       timestamptz := clock_timestamp();
+    in_ring   boolean := declared.name IS NULL
         OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
-    type    text;
-    ids     text[];
+    type      text;
+    some_keys text[];
+    failures  integer[];
 BEGIN
     FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
-        ids := ARRAY(SELECT keys[n] COLLATE "C" FROM unnest(ns) AS n WHERE types[n] = type ORDER BY 1);
-        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), ids);
+        SELECT array_agg(c.key), array_agg(c.attempts) INTO some_keys, failures
+        FROM (
+            SELECT keys[p.n] COLLATE "C", CASE WHEN declared.name IS NOT NULL AND p.state <> 'PROCESSED' THEN 0 END
+            FROM unnest(ns, states) AS p (n, state) WHERE types[p.n] = type ORDER BY 1) AS c (key, attempts);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), some_keys, failures);
     END LOOP;
     IF NOT in_ring THEN
         INSERT INTO @extschema@.sequential_inbox_idempotence (
@@ -3285,12 +3477,14 @@ END $$;
 
 -- The claims that know their instance. Other layers use the next two views.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
-SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at, c.attributes
 FROM @extschema@.sequential_inbox_idempotence c;
 
--- The types that are processed in an instance, once for each message.
+-- The types that are processed or skipped in an instance, once for each message.
 CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
-SELECT c.sequence_instance_id AS instance, c.message_type AS type FROM @extschema@._inbox_instance_claim c
+SELECT c.sequence_instance_id AS instance, c.message_type AS type,
+    (c.attributes @> '{"inbox_skipped": true}') IS TRUE AS is_skipped
+FROM @extschema@._inbox_instance_claim c
 WHERE c.processed_at IS NOT NULL;
 
 -- Since when the retention of each claim in an instance runs.
@@ -3298,11 +3492,12 @@ CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@._inbox_instance_claim c;
 
--- A message of a stream is processed unless it is stored. The second comparison of the names lets the join start from
--- the message.
+-- A message of a stream is processed unless it is stored. If its claim has 0 attempts, it was stored earlier, and
+-- the time is unknown. The second comparison of the names lets the join start from the message.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
 SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
-    coalesce(c.processed_at, CASE WHEN m.id IS NULL THEN c.claimed_at END) AS processed_at
+    coalesce(c.processed_at, CASE WHEN m.id IS NULL AND c.attempts IS DISTINCT FROM 0 THEN c.claimed_at END)
+        AS processed_at
 FROM @extschema@._inbox_plain_claim c
 LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
     AND c.consumer = chr(1) || m.message_type
@@ -3318,8 +3513,7 @@ WHERE c.consumer ^@ chr(1)
 -- views call no function, so that SELECT on inbox_claims is enough to read it.
 CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
 SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2,
-    c.created_at AS claimed_at,
-    NULL::jsonb AS attributes, c.sequence_instance_id, c.processed_at
+    c.created_at AS claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@.sequential_inbox_idempotence c
 UNION ALL
 SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
@@ -3351,8 +3545,9 @@ SELECT @extschema@._inbox_comment_columns('inbox_claims', 'inbox_claim_0',
     'id2', 'the message id, or the idempotence id',
     'sequence_instance_id', 'the sequence instance; NULL for a plain consumer',
     'processed_at',
-        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or it was claimed '
-        'with inbox_claim()');
+        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or the time was not '
+        'recorded. inbox_lookup() has the state',
+    'attributes', 'what inbox_annotate() stored, and inbox_skipped for a skipped message');
 
 -- A loose index scan of the claims: one lookup for each name.
 CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
@@ -3375,7 +3570,7 @@ COMMENT ON VIEW @extschema@.inbox_consumers IS
     'Plain consumers that have stored messages or claims that are not packed, or are paused';
 COMMENT ON COLUMN @extschema@.inbox_consumers.paused_at IS 'when inbox_pause() paused it; NULL: it is not paused';
 COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
--- Reading declarations. A public function reads its declaration once, and passes it on as "declared".
+-- Reading declarations. A public function reads its declaration once, and passes it on.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -3415,7 +3610,7 @@ END $$;
 -- Whether a stream is declared without types. All its messages then have its name as their type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
-SELECT @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
+SELECT (declared).name IS NOT NULL AND @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
     AND jsonb_array_length((declared).messages) <= 1
     AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
 
@@ -3510,53 +3705,70 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
 
+-- Creates the instance of a context, which is then locked. Returns NULL if another transaction was faster.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instance(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry   timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first    bigint := @extschema@._inbox_first_position(declared);
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
+    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
+    VALUES (declared.name, context, expiry, first)
+    ON CONFLICT DO NOTHING
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
 -- Locks the instance of a context, and creates it if there is none.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text)
 RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
-    expiry   timestamptz;
-    first    bigint;
 BEGIN
-    LOOP
+    WHILE instance.id IS NULL LOOP
         UPDATE @extschema@.sequence_instance i SET state = i.state
         WHERE i.name = declared.name AND i.context_id = context
         RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
-        expiry := @extschema@._inbox_instance_expiry(declared);
-        first := @extschema@._inbox_first_position(declared);
-        -- Another transaction may be creating it, too. A named conflict key would raise 23505 during REINDEX
-        -- CONCURRENTLY, because the new index has the key, too.
-        INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-        VALUES (declared.name, context, expiry, first)
-        ON CONFLICT DO NOTHING
-        RETURNING i.* INTO instance;
-        EXIT WHEN FOUND;
+        IF NOT FOUND THEN
+            instance := @extschema@._inbox_create_instance(declared, context);
+        END IF;
     END LOOP;
     RETURN instance;
 END $$;
 
--- Locks the instance of a context, unless a running handler has: then it "is_busy", and only kept from being deleted.
+-- Locks the instance of a context without waiting for a running handler, and creates it if there is none.
+--
+--     is_busy   whether another transaction has the lock. The instance is then only kept from being deleted
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_context(
     declared @extschema@.sequence_type, context text, OUT instance @extschema@.sequence_instance, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context
-    FOR NO KEY UPDATE SKIP LOCKED;
+    is_busy := false;
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE i.id = (
+        SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+        FOR NO KEY UPDATE SKIP LOCKED)
+    RETURNING i.* INTO instance;
     IF NOT FOUND THEN
         SELECT i.* INTO instance FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context
         FOR KEY SHARE;
+        is_busy := FOUND;
     END IF;
-    is_busy := instance.id IS NOT NULL;
-    IF NOT is_busy THEN
+    IF instance.id IS NULL THEN
+        instance := @extschema@._inbox_create_instance(declared, context);
+    END IF;
+    IF instance.id IS NULL THEN
         instance := @extschema@._inbox_lock_context(declared, context);
     END IF;
 END $$;
 
--- Creates the missing "instances" of the messages "ns", sorted by context. Expects the declarations to be locked. The
--- new rows stay locked.
+-- Creates the instances that the selected messages of a batch lack, sorted by context. Expects the declarations to be
+-- locked. The new rows stay locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
     declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
 RETURNS void
@@ -3598,6 +3810,10 @@ BEGIN
     END IF;
 END $$;
 
+-- Whether an instance has ended before it was complete. It then rejects messages whose predecessors are missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_cut_off(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT (instance).state = 'EXPIRED' OR (instance).closed_by_operator $$;
+
 -- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
@@ -3632,13 +3848,13 @@ BEGIN
     WHERE i.id = ANY (instances);
 END $$;
 
--- Groups the messages "subscripts" of a batch by their instances, in the order of the batch.
+-- Groups the messages with these subscripts by their instances, in the order of the batch.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[])
 RETURNS TABLE (instance bigint, ns integer[])
 LANGUAGE sql IMMUTABLE AS $$
     SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL
     GROUP BY 1 $$;
--- What is stored for an instance, its "line", and what is due. The "head" of a line is its first READY message.
+-- What is stored for an instance, its line, and what is due. The head of a line is its first READY message.
 
 -- A dead letter is a failed message that nothing will retry. With RETURN, the collation would not match the indexes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_dead(state text, next_attempt_at timestamptz) RETURNS boolean
@@ -3646,23 +3862,25 @@ LANGUAGE sql IMMUTABLE AS $$ SELECT state = 'FAILED' AND next_attempt_at IS NULL
 
 -- What can be handed out or decided, in one queue for each state and one for leases. A lease moves the due time. READY
 -- and INCOMING messages are due whatever the clock says, so their time only orders them. A READY message behind the
--- head has no next_attempt_at and is not here, except for a former head that was overtaken.
+-- head has no next_attempt_at and is not here, although a former head may be.
+--
+-- Each type has its own queues, apart from those of a plain consumer with the same name. An invalid message can have
+-- any type, so it is queued under the name of its consumer. Thus no consumer meets the messages of another.
 CREATE OR REPLACE VIEW @extschema@._inbox_due AS
 SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next_attempt_at,
     CASE WHEN m.leased_until IS NOT NULL OR m.leased_alone THEN 'LEASED' ELSE m.state END AS queue,
-    coalesce(m.leased_until, m.next_attempt_at) AS due_at
+    coalesce(m.leased_until, m.next_attempt_at) AS due_at,
+    coalesce(m.invalid ->> 'consumer', m.message_type) AS queued_under,
+    m.sequence_instance_id IS NULL AS is_plain
 FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
 
--- Returns the message types that due messages of these sequences and plain consumers can have.
+-- Returns the names under which the messages of these sequences and plain consumers are queued.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT unnest(consumers)
-        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers)
-        UNION SELECT m.message_type FROM @extschema@.sequenced_message m  -- forced, although their type is not declared
-            WHERE (m.invalid ->> 'consumer') COLLATE "C" = ANY (consumers) AND m.invalid IS NOT NULL
-              AND (m.next_attempt_at IS NULL) < true);
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers));
 END $$;
 
 -- With IS TRUE, the next two conditions only match their own indexes.
@@ -3671,9 +3889,18 @@ SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at F
 WHERE (m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) IS TRUE;
 
 CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
-SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival
+SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival, m.message_type, m.position
 FROM @extschema@.sequenced_message m
 WHERE (m.state = 'INCOMING') IS TRUE;
+
+-- The same rows, for searches by other keys. With IS FALSE, they only match their own indexes, too.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries_by_time AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'FAILED' OR m.next_attempt_at IS NULL) IS FALSE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming_by_type AS
+SELECT m.message_type, m.sequence_instance_id AS instance FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'INCOMING') IS FALSE;
 
 -- A poll writes its lease only into the READY messages and the last message of a run. This view has the last ones,
 -- whose leases also cover the WAITING messages before them.
@@ -3740,15 +3967,22 @@ BEGIN
         SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
 END $$;
 
--- Marks messages as READY. It is cheaper if the caller knows that they "are_heads" then. A retry that was "due_since"
--- earlier keeps that time. Expects the instances to be locked.
+-- Marks messages as READY. Expects the instances to be locked.
+--
+--     are_heads   whether the caller knows that each is then the head of its line, which is cheaper
+--     due_since   the earlier due time that a retry keeps
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
     instances bigint[], messages bigint[], are_heads boolean, due_since timestamptz DEFAULT NULL)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    since timestamptz := least(clock_timestamp(), due_since);
+    since        timestamptz := least(clock_timestamp(), due_since);
+    former_heads bigint[];
 BEGIN
+    IF NOT are_heads THEN
+        former_heads := ARRAY(
+            SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id));
+    END IF;
     UPDATE @extschema@.sequenced_message m SET
         state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
         next_attempt_at = CASE WHEN are_heads THEN since END,
@@ -3759,23 +3993,26 @@ BEGIN
     WHERE m.id = ANY (messages);
     IF NOT are_heads THEN
         PERFORM @extschema@._inbox_promote_heads(instances);
+        -- Each poll would read those that were overtaken.
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL
+        WHERE m.id = ANY (former_heads)
+          AND m.id <> (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = m.sequence_instance_id);
     END IF;
     PERFORM @extschema@._inbox_notify(instances);
 END $$;
 
 -- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
 -- to be locked, and locks the records.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, message bigint) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
-    WHERE m.id = ANY (message || ARRAY(
+    WHERE m.id = ANY (stored || ARRAY(
         SELECT o.id FROM @extschema@.sequenced_message o
         WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
 END $$;
 -- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
--- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call. If its is_tombstone is
--- NULL, the caller does not know the content.
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
     type text, key text, place bigint, message_key bytea, headers jsonb)
@@ -3789,6 +4026,7 @@ BEGIN
     message.position := place;
     message.message_key := message_key;
     message.headers := headers;
+    message.is_tombstone := false;
     RETURN message;
 END $$;
 
@@ -3813,14 +4051,30 @@ BEGIN
     RETURN message;
 END $$;
 
--- Stores a message in its state, and ends its lease. If it has a record, that keeps the fields that the message lacks,
--- and gets its "errors" in addition. Expects the claim, and unless the message is INCOMING, the instance to be locked.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(message @extschema@.sequenced_message, new_payload bytea)
+-- Returns the instance that stores a message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_storing_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_is_stored(type, key) THEN     -- the library answers this without a statement
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL);
+END $$;
+
+-- Stores a message in its state, ends its lease, and returns the id of its record. An existing record keeps the
+-- counters that the message lacks, and gets its errors in addition. Expects the claim, and unless the message is
+-- INCOMING, the instance to be locked.
+--
+--     keeps_content   whether an existing record also keeps its payload, message key and headers where the new ones
+--                     are NULL. Otherwise, the delivery replaces all of them
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
+    message @extschema@.sequenced_message, new_payload bytea, keeps_content boolean)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
-    keeps   boolean := message.is_tombstone IS NULL;
     is_last boolean := message.state = 'READY' AND message.sequence_instance_id IS NOT NULL
         AND @extschema@._inbox_stores(message.sequence_instance_id, 'READY');
     stored  bigint;
@@ -3838,7 +4092,7 @@ BEGIN
         message.rejected_because IS NOT NULL, message.rejected_because, coalesce(message.attempts, 0),
         coalesce(message.conflicts, 0), left(message.last_error, 1000000), coalesce(message.errors, '[]'),
         CASE WHEN message.state IN ('READY', 'INCOMING') AND NOT is_last THEN now ELSE message.next_attempt_at END,
-        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone IS TRUE,
+        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone,
         message.invalid, message.leased_alone IS TRUE)
     ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
         sequence_instance_id = EXCLUDED.sequence_instance_id,
@@ -3856,12 +4110,12 @@ BEGIN
         errors = (EXCLUDED.errors || m.errors) - 10,
         next_attempt_at = EXCLUDED.next_attempt_at,
         state_changed_at = now,
-        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps THEN m.payload END),
-        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps THEN m.message_key END),
-        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps THEN m.headers END),
-        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps THEN m.invalid END),
+        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps_content THEN m.payload END),
+        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps_content THEN m.message_key END),
+        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps_content THEN m.headers END),
+        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps_content THEN m.invalid END),
         label = coalesce(EXCLUDED.label, m.label),
-        is_tombstone = coalesce(message.is_tombstone, m.is_tombstone AND EXCLUDED.payload IS NULL),
+        is_tombstone = EXCLUDED.is_tombstone OR keeps_content AND m.is_tombstone AND EXCLUDED.payload IS NULL,
         leased_until = NULL,
         leased_alone = EXCLUDED.leased_alone
     RETURNING m.id INTO stored;
@@ -3894,7 +4148,8 @@ END $$;
 -- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
 -- Locks the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     failures integer;
 BEGIN
@@ -3923,11 +4178,17 @@ BEGIN
         -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
         AND NOT @extschema@._inbox_insert_claim(
             declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
-            CASE WHEN message.rejected THEN 'claimed' ELSE 'stored' END)
+            CASE WHEN message.rejected OR declared.ordering = 'position' AND message.position IS NULL
+                THEN 'claimed' ELSE 'stored'
+            END)
     THEN
         RETURN false;
     END IF;
 
+    -- 1. A reads a FAILED record, and waits for its claim.
+    -- 2. B has that claim. It changes the state of the record, or fails in another context, and commits.
+    -- 3. A gets the claim. It must not act on its old copy, and must give the claim back, or the message would count as
+    --    processed.
     PERFORM FROM @extschema@.sequenced_message m
     WHERE m.id = message.id AND (m.state = message.state) IS TRUE
       AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
@@ -3953,18 +4214,20 @@ BEGIN
     END IF;
     -- With on_failure => 'skip', a failure that nothing will retry does not block either.
     RETURN passed || ARRAY(
-        SELECT m.message_type
-        FROM @extschema@.sequenced_message m
-        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
-        JOIN @extschema@.sequence_type s ON s.name = t.sequence_name
+        SELECT m.message_type FROM @extschema@.sequenced_message m
         WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
-          AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at)
-          AND NOT m.rejected AND s.on_failure = 'skip' AND m.message_type = ANY (types));
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) AND NOT m.rejected
+              AND m.message_type = ANY (types)) IS TRUE
+          AND (     -- this is checked first, so that other sequences read no failure
+              SELECT s.on_failure FROM @extschema@.sequence_type s
+              WHERE s.name = (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = instance)) = 'skip');
 END $$;
 -- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
 
--- Evaluates a release condition. The keys of "passed" are the message types that do not block any more. Their number
--- makes little difference, which it would with an array.
+-- Evaluates a release condition.
+--
+--     passed   an object whose keys are the message types that do not block any more. Their number makes little
+--              difference, which it would with an array
 CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -4056,6 +4319,31 @@ BEGIN
     RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
 END $$;
 
+-- Whether a message of this type may run once the READY and WAITING messages of an instance are processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_follow_stored(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    first  bigint := @extschema@._inbox_first_of_type(declared, instance, type);
+    rule   @extschema@.sequence_message_type;
+    passed text[];
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    passed := @extschema@._inbox_passed_types(instance, rule.predecessors) || ARRAY(
+        SELECT p.type FROM unnest(rule.predecessors) AS p (type)
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state IN ('READY', 'WAITING')
+              AND (m.message_type = p.type) IS TRUE     -- not through the index of the type
+            LIMIT 1));
+    RETURN (rule.release_condition IS NULL
+            OR @extschema@._inbox_condition_holds(rule.release_condition, jsonb_object(passed, passed)))
+        AND NOT EXISTS (     -- with keepOrder, it would wait for this failure, unless that is its own
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.id = first AND (m.state = 'FAILED' AND m.idempotence_id <> key) IS TRUE);
+END $$;
+
 -- Returns the waiting messages whose turn has come.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(
     declared @extschema@.sequence_type, instance bigint, is_recording boolean)
@@ -4133,10 +4421,11 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY
         SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
-        FROM (
+        FROM (     -- the messages of each instance, and where each type first occurs among them
             SELECT array_agg(s ORDER BY s) AS ns, instances[s] AS instance,
                 jsonb_object_agg(types[s], s ORDER BY s DESC) AS first_of_type     -- of equal keys, the last counts
             FROM unnest(ns) AS s WHERE instances[s] IS NOT NULL GROUP BY 2) AS c
+        -- The state of each message, from how many of its predecessors have passed. NULL leaves the context out.
         CROSS JOIN LATERAL (
             SELECT l.state, ARRAY(
                 SELECT (
@@ -4168,8 +4457,8 @@ BEGIN
         WHERE array_position(plan.states, NULL) IS NULL;
 END $$;
 
--- Finds the contexts whose messages "ns" are their first READY ones, and release none that would run before the last
--- of them. Returns those messages and their records.
+-- Finds the contexts whose selected messages are their first READY ones, and release none that would run before the
+-- last of them. Narrows the selection to those messages, and returns the ids of their records in the same order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_runs(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
     OUT records bigint[])
@@ -4177,6 +4466,7 @@ LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(u.n), array_agg(u.id) INTO ns, records
     FROM @extschema@._inbox_by_instance(instances, ns) AS c
+    -- As many READY records as the batch has messages, and how many of them are those messages, in their order.
     CROSS JOIN LATERAL (
         SELECT array_agg(m.id ORDER BY m.rank) AS ids, max(m.arrival) AS last, array_agg(DISTINCT m.type) AS types,
             count(*) FILTER (WHERE m.key = keys[c.ns[m.rank]] AND m.type = types[c.ns[m.rank]]) AS matches
@@ -4186,6 +4476,8 @@ BEGIN
             FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = c.instance AND o.state = 'READY'
             LIMIT cardinality(c.ns)) AS m) AS line
     CROSS JOIN unnest(c.ns, line.ids) AS u (n, id)
+    -- Nothing can come between them: no retry, and no WAITING message that has arrived earlier. Such a one does no harm
+    -- if all their types have passed already, because then they release nothing.
     WHERE line.matches = cardinality(c.ns) AND (
         SELECT NOT l.has_retry AND (
             (SELECT coalesce(w.arrival_id, w.id) < line.last FROM @extschema@.sequenced_message w
@@ -4314,8 +4606,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Returns the position of a failed message, and why it cannot hold one. Nobody knows the turn of a message without a
--- position until it is resent, unless an operator has forced it.
+-- Does _inbox_place_failure() for position ordering. Nobody knows the turn of a message without a position until it is
+-- resent, unless an operator has forced it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -4336,31 +4628,88 @@ BEGIN
     END IF;
 END $$;
 
--- Looks at a duplicate that was not first received in this context, or whose "first_context" is unknown. A real
--- duplicate would have its position there. Otherwise, two messages have one id, and the context would wait for ever.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_duplicate(
-    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    context text, first_context text)
-RETURNS text
+-- Whether an instance may have a message that has run or was skipped without using its position: one that inbox_claim()
+-- has claimed, or that an operator has forced without a position. The claim of such a message knows its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_lack_position(declared @extschema@.sequence_type, line bigint)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF @extschema@._inbox_is_recording(declared)
-        OR @extschema@._inbox_position_conflict(
-            declared, instance, message.message_type, message.idempotence_id, message.position) IS NOT NULL
+    -- In a stream, no other claim knows its instance. Elsewhere all do, so there are more of them than used positions.
+    RETURN @extschema@._inbox_is_stream(declared.ordering, declared.required_types) OR (
+        SELECT (SELECT count(*) FROM @extschema@._inbox_retained c WHERE c.instance = i.id)
+            - (SELECT count(*) FROM @extschema@.sequenced_message m
+               WHERE m.sequence_instance_id = i.id AND m.state IN ('INCOMING', 'WAITING', 'READY'))
+            > (SELECT coalesce(sum(upper(r) - lower(r)), 0) FROM unnest(
+                multirange(int8range(1, i.next_position)) - i.skipped_positions
+                    + @extschema@._inbox_decode_ranges(i.processed_ahead)) AS r)
+        FROM @extschema@.sequence_instance i WHERE i.id = line);
+END $$;
+
+-- Whether a delivery only shares its id with a message that is claimed or stored. Dropping it as a duplicate would
+-- leave a gap, and its context would wait for ever. It is so if its position is still free: that of a true redelivery
+-- is taken or has passed. This takes no lock, so it reads the record before the instance:
+--
+--     1. A reads the instance, whose next position is that of the redelivery.
+--     2. B hands out the stored message, which deletes its record and moves the instance on, and commits.
+--     3. A finds no record at that position, and would refuse a true redelivery.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reuses_id(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    known record;
+    here  @extschema@.sequence_instance;
+BEGIN
+    IF declared.ordering IS DISTINCT FROM 'position' OR @extschema@._inbox_is_position(message.position) IS NOT TRUE
+        OR @extschema@._inbox_is_recording(declared)
     THEN
-        RETURN NULL;
-    ELSIF first_context IS NOT NULL OR instance.id IS NULL
-        OR instance.next_position = 1 AND instance.processed_ahead = '{}'
-    THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
-                @extschema@._inbox_shorten(message.idempotence_id)),
-            format('One was received in %s, the other one has position %s in context "%s".',
-                coalesce('context "' || @extschema@._inbox_shorten(first_context) || '"', 'another context'),
-                message.position, @extschema@._inbox_shorten(context)),
-            'Use ids that are unique for each message type.');
+        RETURN false;
     END IF;
-    RETURN format('a message with this id was received, but not at position %s', message.position);
+    SELECT m.sequence_instance_id AS instance, m.position INTO known FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+    IF known.instance = here.id AND (known.position <> message.position) IS NOT TRUE
+        OR @extschema@._inbox_position_conflict(declared, here, type, key, message.position) IS NOT NULL
+    THEN
+        RETURN false;
+    ELSIF known.instance IS NOT NULL THEN
+        RETURN true;
+    ELSIF @extschema@._inbox_claiming_instance(type, key) = here.id THEN
+        RETURN NOT @extschema@._inbox_may_lack_position(declared, here.id);
+    END IF;
+    -- If it is only known without a context or under a former type, it has run before it had a position here.
+    RETURN @extschema@._inbox_is_claimed(declared, type, key);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_reused_id(context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first         bigint := coalesce(
+        @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id),
+        @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    first_context text := (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = first);
+BEGIN
+    PERFORM @extschema@._inbox_raise_invalid(
+        format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
+            @extschema@._inbox_shorten(message.idempotence_id)),
+        format('One was received %s, the other one has position %s in context "%s".',
+            coalesce('in context "' || @extschema@._inbox_shorten(first_context) || '"', 'earlier'),
+            message.position, @extschema@._inbox_shorten(context)),
+        'Use ids that are unique for each message type.');
+END $$;
+
+-- Raises an error if a duplicate is a different message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_reuses_id(declared, context, message) THEN
+        PERFORM @extschema@._inbox_raise_reused_id(context, message);
+    END IF;
 END $$;
 
 -- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
@@ -4416,6 +4765,34 @@ BEGIN
         WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
 END $$;
 
+-- Whether a place is reached once the READY and WAITING messages are processed. Expects an instance that was cut off:
+-- there, a message only waits if its own place is reached.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    missing int8multirange := multirange(int8range(instance.next_position, place))
+        - @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    holder  text;
+BEGIN
+    WHILE NOT isempty(missing) LOOP
+        place := upper(missing) - 1;
+        SELECT s INTO holder
+        FROM unnest(ARRAY['WAITING', 'READY', 'SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = place AND NOT m.rejected
+              AND (s <> 'FAILED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+            LIMIT 1);
+        IF NOT FOUND OR holder = 'WAITING' THEN
+            RETURN FOUND;
+        END IF;
+        missing := missing - multirange(int8range(place, place + 1));
+    END LOOP;
+    RETURN true;
+END $$;
+
 -- An instance is complete when one of its final types has passed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint)
 RETURNS boolean
@@ -4451,7 +4828,7 @@ END $$;
 
 -- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
-    instances bigint[], positions bigint[], ns integer[], will_process boolean)
+    instances bigint[], positions bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -4467,8 +4844,10 @@ BEGIN
             SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}'
                 AND CASE
                 WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
-                ELSE NOT l.has_incoming
-                    AND positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped)
+                ELSE (are_incoming OR NOT l.has_incoming)
+                    AND coalesce(     -- if nothing has a place yet, the context may still start anywhere
+                        positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped),
+                        are_incoming AND positions[c.ns[1]] = l.next_position)
                     AND (positions[c.ns[1]] > l.next_position
                         OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
             END AS fits
@@ -4481,11 +4860,14 @@ BEGIN
 END $$;
 -- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
 --
--- The stored messages of a context form a line, and "position" is the place in it. Only a context with a line has an
--- open instance, so a message that need not wait writes nothing but its claim.
+-- The stored messages of a context form a line, and the column position has the place in it. Only a context with a
+-- line has an open instance, so a message that need not wait writes nothing but its claim.
 
--- Returns the first message in line, which is "releasable" if it waits. Its place is NULL if no message holds back
--- others. With on_failure => 'skip', dead letters do not.
+-- Finds the first message that holds back others. With on_failure => 'skip', dead letters do not.
+--
+--     id           the id of its record
+--     place        its place, or NULL if there is no such message
+--     releasable   the same id in an array if the message is WAITING, and otherwise NULL
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
     declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
@@ -4517,31 +4899,117 @@ BEGIN
         WHERE l.id = instance);
 END $$;
 
--- Locks the line of a context if there is one, unless the caller has, and claims a message. Then looks again, because
--- the claim may have waited: whether the message "is_stored", and whether the context has a "new_line".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    OUT is_claimed boolean, OUT is_stored boolean, OUT new_line boolean)
+-- Finds the messages next to a place in a line. Dead letters do not count.
+--
+--     ahead    the record directly before it, or NULL
+--     behind   the record directly after it, or NULL
+CREATE OR REPLACE FUNCTION @extschema@._inbox_neighbours(line bigint, place bigint, OUT ahead bigint, OUT behind bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
-    IF instance.id IS NULL AND NOT @extschema@._inbox_keeps_snapshot() THEN
-        UPDATE @extschema@.sequence_instance i SET state = i.state
-        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
-            SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
-        RETURNING i.* INTO instance;
-    ELSIF instance.id IS NULL THEN
+    SELECT (array_agg(n.id ORDER BY n.position DESC) FILTER (WHERE n.position < place))[1],
+        (array_agg(n.id ORDER BY n.position) FILTER (WHERE n.position > place))[1]
+    INTO ahead, behind
+    FROM (
+        SELECT r.id, r.position FROM @extschema@._inbox_retries r WHERE r.instance = line
+        UNION ALL
+        SELECT m.* FROM unnest('{READY,WAITING}'::text[]) AS s CROSS JOIN LATERAL (
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position < place ORDER BY 2 DESC LIMIT 1)
+            UNION ALL
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position > place ORDER BY 2 LIMIT 1)) AS m) AS n;
+END $$;
+
+-- Whether a stored message is one that an operator has retried, and has arrived later than the given arrival.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_later_retry(stored bigint, arrival bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = stored AND m.forgiven_attempts > 0 AND coalesce(m.arrival_id, m.id) > arrival);
+END $$;
+
+-- Moves the dead letters of a line to its end, together with the retried ones that are there already, and sorts them by
+-- arrival. None of them is READY afterwards. Expects the instance to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_dead_letters(line bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first_place bigint := @extschema@._inbox_end_of_line(line);
+    last_other  bigint;
+    sorted      bigint[];
+BEGIN
+    SELECT coalesce(max(m.position), 0) INTO last_other FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = line AND m.forgiven_attempts = 0
+      AND (m.state IN ('READY', 'WAITING') OR m.next_attempt_at IS NOT NULL);
+    sorted := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = line AND m.state <> 'SKIPPED' AND m.position IS NOT NULL
+          AND (m.position > last_other OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+        ORDER BY coalesce(m.arrival_id, m.id));
+    FOR i IN 1 .. cardinality(sorted) LOOP
+        UPDATE @extschema@.sequenced_message m SET position = first_place + i - 1,
+            state = CASE m.state WHEN 'READY' THEN 'WAITING' ELSE m.state END,
+            next_attempt_at = CASE m.state WHEN 'FAILED' THEN m.next_attempt_at END
+        WHERE m.id = sorted[i];
+    END LOOP;
+END $$;
+
+-- Returns the place for a retried dead letter that has held nothing back. The line has gone on without it, so it goes
+-- to the end, but ahead of retried ones that have arrived after it. When that needs room, all dead letters get their
+-- places at once, so that the next retries find theirs free. Expects the instance to be locked, and locks records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rejoin_line(dead @extschema@.sequenced_message) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    line        bigint := dead.sequence_instance_id;
+    arrival     bigint := coalesce(dead.arrival_id, dead.id);
+    end_of_line bigint := @extschema@._inbox_end_of_line(line);
+    around      record := @extschema@._inbox_neighbours(line, dead.position);
+BEGIN
+    IF dead.position IS NULL THEN     -- its instance was closed
+        RETURN end_of_line;
+    ELSIF NOT @extschema@._inbox_is_later_retry(around.ahead, arrival)
+        AND (around.behind IS NULL OR @extschema@._inbox_is_later_retry(around.behind, arrival))
+    THEN
+        -- Its old place fits. If that is the first one now, the former head has to wait.
+        UPDATE @extschema@.sequenced_message m SET state = 'WAITING', next_attempt_at = NULL
+        WHERE m.id = around.behind AND (m.state = 'READY' AND around.ahead IS NULL) IS TRUE;
+        RETURN dead.position;
+    ELSIF NOT @extschema@._inbox_is_later_retry((@extschema@._inbox_neighbours(line, end_of_line)).ahead, arrival) THEN
+        RETURN end_of_line;
+    END IF;
+    PERFORM @extschema@._inbox_sort_dead_letters(line);
+    RETURN (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.id = dead.id);
+END $$;
+
+-- Whether a context has a line that a new message must join. A closed instance can have one, too:
+--
+--     1. A handler takes the last message of a line, and closes the instance.
+--     2. A put finds the instance locked, stores an INCOMING message, and commits.
+--     3. The handler commits without having seen it. Now only that message shows that others must wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type, context text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+        WHERE l.name = declared.name AND l.context_id = context) IS TRUE;
+END $$;
+
+-- Locks and returns the instance of a context that has a line. Otherwise, returns NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    IF @extschema@._inbox_keeps_snapshot() THEN
         -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
-        instance := @extschema@._inbox_lock_context(declared, context);
+        RETURN @extschema@._inbox_lock_context(declared, context);
     END IF;
-    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
-    IF is_claimed THEN
-        SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m
-            WHERE m.message_type = type AND m.idempotence_id = key),
-            instance.id IS NULL AND (
-                SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
-                WHERE l.name = declared.name AND l.context_id = context)
-        INTO is_stored, new_line;
-    END IF;
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
+        SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
+    RETURNING i.* INTO instance;
+    RETURN instance;
 END $$;
 
 -- An instance is complete when its line is empty.
@@ -4555,7 +5023,7 @@ END $$;
 
 -- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(
-    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean)
+    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -4583,18 +5051,23 @@ BEGIN
                 HAVING count(*) < 2 AND bool_and(m.state = 'READY') IS NOT FALSE
                 UNION ALL
                 SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
-                    CASE declared.on_failure WHEN 'skip' THEN o.has_retry ELSE o.last_failed IS NOT NULL END
-                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND NOT o.has_incoming
+                    CASE declared.on_failure     -- a failure holds others back only if it has a place
+                        WHEN 'skip' THEN (
+                            SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = o.id
+                            ORDER BY 1 LIMIT 1)
+                        ELSE o.last_failed
+                    END IS NOT NULL
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND (are_incoming OR NOT o.has_incoming)
                 LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
         WHERE p.holds_back OR NOT will_process;
 END $$;
 -- The questions that each ordering answers in its own file. Code that handles a message asks them here.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
-LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering = 'position' $$;
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering IS NOT DISTINCT FROM 'position' $$;
 
 -- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_uses_lines(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
@@ -4612,8 +5085,31 @@ BEGIN
     END;
 END $$;
 
--- Whether a message may run: the decision is process, buffered or rejected. With arrival ordering, one without a place
--- goes to the end of the line. Expects the instance to be locked.
+-- Whether a message that has to wait may run once the READY and WAITING messages are processed. An instance that was
+-- cut off lets it wait then, because it has come in order: its predecessors were only stored instead of handled, as
+-- during a pause. Expects such an instance, locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_stores(instance.id, 'READY') AND CASE declared.ordering
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_follow_stored(declared, instance.id, type, key)
+        WHEN 'position' THEN @extschema@._inbox_position_follows_stored(declared, instance, place)
+        ELSE false
+    END;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ended_reason(wait text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the message ' || wait;
+
+-- Decides whether a message may run. Expects the instance to be locked.
+--
+--     instance           afterwards has the position at which the context starts, which is not saved yet
+--     place              with arrival ordering, NULL becomes the end of the line
+--     decision           'process', 'buffered' or 'rejected'
+--     reason             why it cannot run
+--     rejected_because   the value for that column of its record
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
     INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
@@ -4646,16 +5142,20 @@ BEGIN
         reason := NULL;
     ELSIF rejected_because IS NOT NULL THEN
         decision := 'rejected';
-    ELSIF instance.state = 'EXPIRED' OR instance.closed_by_operator THEN
+    ELSIF @extschema@._inbox_was_cut_off(instance)
+        AND NOT @extschema@._inbox_follows_stored(declared, instance, type, key, place)
+    THEN
         decision := 'rejected';
         rejected_because := 'instance_ended';
-        reason := format('the sequence instance has already ended, and the message %s', reason);
+        reason := @extschema@._inbox_ended_reason(reason);
     ELSE
         decision := 'buffered';
     END IF;
 END $$;
 
--- Where a failure stands. "known" is the record that the message already has.
+-- Returns where a failure stands, and why its sequence rejects it, if it does. Opens a line that it holds up.
+--
+--     known   the record that the message already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -4710,7 +5210,8 @@ END $$;
 -- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
 -- search_path of its user, so this one sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
-LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     declared @extschema@.sequence_type;
 BEGIN
@@ -4736,8 +5237,34 @@ BEGIN
         WHERE m.sequence_instance_id = instance AND m.state = 'SKIPPED' LIMIT 20);
 END $$;
 
+-- Turns the waiting messages of an instance that has ended into dead letters. Expects the instance to be locked, and
+-- locks their claims and records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reject_waiting(
+    declared @extschema@.sequence_type, instance bigint, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    waiting record;
+BEGIN
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
+    END LOOP;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
+        last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+END $$;
+
 -- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
 -- is complete. Returns whether a message is READY. Expects the instance to be locked.
+--
+--     processed     the position that was just processed, if any
+--     may_release   false if the caller knows that no message waits for this one
 CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL,
     may_release boolean DEFAULT true)
@@ -4764,6 +5291,10 @@ BEGIN
         RETURN true;
     ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
+    ELSIF has_stored AND declared.ordering <> 'arrival' AND @extschema@._inbox_was_cut_off(instance) THEN
+        -- What they waited for has failed (see _inbox_follows_stored), and this instance does not expire again.
+        PERFORM @extschema@._inbox_reject_waiting(
+            declared, instance.id, @extschema@._inbox_ended_reason('waits for one that has failed'));
     END IF;
     RETURN false;
 END $$;
@@ -4789,21 +5320,10 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    expiry  timestamptz := now + declared.retention;     -- a stream was to be kept for ever
-    waiting record;
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + declared.retention;     -- a stream was to be kept for ever
 BEGIN
-    FOR waiting IN
-        SELECT m.message_type AS type, m.idempotence_id AS key
-        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
-    LOOP
-        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
-    END LOOP;
-    UPDATE @extschema@.sequenced_message m SET
-        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
-        last_error = coalesce(m.last_error, reason),
-        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
-    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+    PERFORM @extschema@._inbox_reject_waiting(declared, instance, reason);
     IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
         UPDATE @extschema@.sequenced_message m SET position = NULL
         WHERE m.sequence_instance_id = instance AND m.state <> 'READY';
@@ -4814,22 +5334,30 @@ BEGIN
     WHERE i.id = instance;
 END $$;
 
--- Which of the new messages "fresh" of a batch are simple cases, with the state and the place of each: PROCESSED, or
--- READY and WAITING if the caller "may_store" them. An ordering is free to plan none.
+-- Finds the new messages of a batch that are simple cases. An ordering is free to plan none.
+--
+--     fresh          the subscripts of the new messages
+--     will_process   whether the caller runs those that may run
+--     may_store      whether the plan may have messages that must be stored
+--     are_incoming   whether they are the first INCOMING ones of their instances. No other message may pass those
+--     ns             the subscripts of the planned messages
+--     states         for each of them: PROCESSED, READY or WAITING
+--     places         for each of them, its place
 CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
-    will_process boolean, may_store boolean, OUT ns integer[], OUT states text[], OUT places bigint[])
+    will_process boolean, may_store boolean, are_incoming boolean, OUT ns integer[], OUT states text[],
+    OUT places bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
     FROM (
-        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process, are_incoming)
         WHERE declared.ordering = 'arrival'
         UNION ALL
         SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
         WHERE declared.ordering = 'conditions'
         UNION ALL
-        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process)
+        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process, are_incoming)
         WHERE declared.ordering = 'position'
         UNION ALL
         SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
@@ -4855,55 +5383,70 @@ END $$;
 
 -- Releases what waited for a message that has left this instance. The library calls this, too. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
 BEGIN
     PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
 END $$;
 
--- Carries out the verdict of _inbox_admit(). A message that may run counts as processed if the caller "will_process"
--- it, and is stored as READY otherwise. A rejected message becomes a dead letter and loses its claim. "released" says
--- that a processed message leaves a READY one. Expects the claim and the locks of _inbox_admit().
+-- Stores a message as the decision on it says, and returns the id of its record. A rejected message becomes a dead
+-- letter and loses its claim. Expects the claim, and unless the decision is 'incoming', the instance to be locked.
+--
+--     message         has the place that _inbox_decide() has found, and why it was rejected
+--     keeps_content   as in _inbox_store_message()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_decided(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, decision text, reason text)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    message.sequence_instance_id := instance.id;
+    message.last_error := CASE decision WHEN 'rejected' THEN reason END;
+    message.state := CASE decision
+        WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
+    END;
+    IF decision = 'rejected' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+    ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    ELSIF decision = 'process' THEN
+        instance := @extschema@._inbox_open_line(declared, instance);
+    END IF;
+    RETURN @extschema@._inbox_store_message(message, payload, keeps_content);
+END $$;
+
+-- Carries out the results of _inbox_admit(), and expects its claim and its locks. Returns the id of the message's
+-- record, or NULL if it counts as processed.
+--
+--     will_process   whether the caller runs a message that may run. Otherwise, it is stored as READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
-    declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea,
-    instance @extschema@.sequence_instance, place bigint, decision text, reason text, rejected_because text,
-    is_stored boolean, will_process boolean, OUT stored bigint, OUT released boolean)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, decision text, reason text, will_process boolean)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    old bigint;
+    failed_in bigint := message.sequence_instance_id;
+    stored    bigint;
+    ignored   boolean;     -- PERFORM would be a statement for the executor
 BEGIN
-    IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-        old := (@extschema@._inbox_find_message(
-            message.message_type, message.idempotence_id, false)).sequence_instance_id;
-    END IF;
     IF decision = 'process' AND will_process THEN
-        IF coalesce(old, instance.id) IS NOT NULL AND (is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
+        IF failed_in IS NOT NULL OR @extschema@._inbox_keeps_snapshot() THEN     -- an old snapshot may miss a failure
             PERFORM @extschema@._inbox_resolve_failure(
-                message.message_type, message.idempotence_id, coalesce(old, instance.id));
+                message.message_type, message.idempotence_id, coalesce(failed_in, instance.id));
         END IF;
-        released := @extschema@._inbox_release_successors(declared, instance, place);
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
     ELSE
-        message.sequence_instance_id := instance.id;
-        message.position := place;
-        message.state := CASE decision
-            WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
-        END;
-        IF decision = 'rejected' THEN
-            message.rejected_because := rejected_because;
-            message.last_error := reason;
-            PERFORM @extschema@._inbox_delete_claim(
-                declared, message.message_type, message.idempotence_id, instance.id);
-        ELSIF decision = 'buffered' THEN
-            instance := @extschema@._inbox_reopen(declared, instance);
-        ELSIF decision = 'process' THEN
-            instance := @extschema@._inbox_open_line(declared, instance);
+        stored := @extschema@._inbox_store_decided(declared, instance, message, payload, false, decision, reason);
+        IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
+            PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
         END IF;
-        stored := @extschema@._inbox_store_message(message, payload);
     END IF;
-    IF old IS NOT NULL AND old IS DISTINCT FROM instance.id THEN     -- it was resent with another context
-        PERFORM @extschema@._inbox_message_has_passed(old);
+    IF failed_in IS NOT NULL AND failed_in IS DISTINCT FROM instance.id AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_message_has_passed(failed_in);     -- it was resent with another context
     END IF;
+    RETURN stored;
 END $$;
 
 -- Returns the first INCOMING messages of an instance, or with NULL, all.
@@ -4934,9 +5477,11 @@ BEGIN
         verdict := @extschema@._inbox_decide(
             declared, instance, message.message_type, message.idempotence_id, message.position);
         instance := verdict.instance;
-        PERFORM @extschema@._inbox_accept(
-            declared, @extschema@._inbox_without_content(message), NULL, instance, verdict.place, verdict.decision,
-            verdict.reason, verdict.rejected_because, false, false);
+        message := @extschema@._inbox_without_content(message);
+        message.position := verdict.place;
+        message.rejected_because := verdict.rejected_because;
+        PERFORM @extschema@._inbox_store_decided(
+            declared, instance, message, NULL, true, verdict.decision, verdict.reason);
     END LOOP;
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
@@ -4955,29 +5500,6 @@ BEGIN
     END IF;
     incoming := @extschema@._inbox_first_incoming(instance.id, 101);
     RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
-END $$;
-
--- Settles up to this many INCOMING messages of a sequence. Locks their instances, and skips locked ones.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
-    declared @extschema@.sequence_type, contexts text[], at_most integer)
-RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    line     bigint := 0;
-    incoming bigint[];
-BEGIN
-    WHILE at_most > 0 LOOP
-        SELECT m.instance INTO line FROM @extschema@._inbox_incoming m WHERE m.instance > line ORDER BY 1, m.arrival
-        LIMIT 1;
-        EXIT WHEN NOT FOUND;
-        PERFORM FROM @extschema@.sequence_instance i
-        WHERE i.id = line AND (i.name = declared.name AND (contexts IS NULL OR i.context_id = ANY (contexts))) IS TRUE
-        FOR NO KEY UPDATE SKIP LOCKED;
-        CONTINUE WHEN NOT FOUND;
-        incoming := @extschema@._inbox_first_incoming(line, at_most);
-        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(line), incoming);
-        at_most := at_most - cardinality(incoming);
-    END LOOP;
 END $$;
 
 -- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
@@ -5003,7 +5525,7 @@ BEGIN
     ELSIF declared.ordering = 'arrival' AND declared.on_failure = 'skip'
         AND @extschema@._inbox_is_dead(message.state, message.next_attempt_at)
     THEN
-        place := NULL;     -- the line has gone on without it
+        place := @extschema@._inbox_rejoin_line(message);
     END IF;
 
     verdict := @extschema@._inbox_decide(
@@ -5017,25 +5539,41 @@ BEGIN
             state = 'WAITING', position = verdict.place, next_attempt_at = NULL, rejected = false,
             rejected_because = NULL, state_changed_at = now
         WHERE m.id = message.id;
-        PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        IF NOT @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        END IF;
     END IF;
     IF verdict.decision = 'process' THEN
         PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
             NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
+    ELSIF declared.ordering = 'arrival' THEN     -- if the line was sorted, it may have another head
+        PERFORM @extschema@._inbox_release_successors(declared, verdict.instance);
     END IF;
     RETURN 'requeued';
 END $$;
 
--- Returns the retries of these instances that are due, in order, and at most 100 of each.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[]) RETURNS bigint[]
+-- Returns due retries of these instances, in order: up to this many in all, but at least one of each. A line can have
+-- any number that are not due, so it reads only the first ones and those that have been due the longest.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[], at_most integer DEFAULT 100)
+RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     RETURN ARRAY(
-        SELECT r.id FROM (SELECT DISTINCT unnest(instances)) AS i (id) CROSS JOIN LATERAL (
-            SELECT o.id FROM @extschema@._inbox_retries o WHERE o.instance = i.id AND (o.next_attempt_at <= now) IS TRUE
-            ORDER BY o.position, o.id + 0 LIMIT 100) AS r);
+        SELECT r.id
+        FROM (
+            SELECT d.id, greatest(at_most / count(*) OVER (), 1) AS share
+            FROM (SELECT DISTINCT unnest(instances)) AS d (id)) AS i
+        CROSS JOIN LATERAL (
+            SELECT f.id, f.position FROM (
+                SELECT o.id, o.position, o.next_attempt_at FROM @extschema@._inbox_retries o WHERE o.instance = i.id
+                ORDER BY o.position, o.id LIMIT i.share) AS f
+            WHERE f.next_attempt_at <= now
+            UNION (
+                SELECT o.id, o.position FROM @extschema@._inbox_retries_by_time o
+                WHERE o.instance = i.id AND o.next_attempt_at <= now ORDER BY o.next_attempt_at LIMIT i.share)
+            ORDER BY 2, 1 LIMIT i.share) AS r);
 END $$;
 
 -- Requeues retries. Those that the sequence rejects become dead letters. Expects their instances to be locked.
@@ -5048,8 +5586,12 @@ DECLARE
     outcome text;
 BEGIN
     FOREACH retry IN ARRAY retries LOOP
+        -- 1. A has locked the instance, and has listed its retries.
+        -- 2. A resend in another context deletes one, replaces it, or fails again, and commits. Without a line, it
+        --    needs no lock here.
+        -- 3. A must leave that one alone, unless it is still a due retry.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
-        CONTINUE WHEN message.state IS DISTINCT FROM 'FAILED';
+        CONTINUE WHEN (message.state = 'FAILED' AND message.next_attempt_at <= clock_timestamp()) IS NOT TRUE;
         outcome := @extschema@._inbox_requeue(
             declared, @extschema@._inbox_lock_instance(message.sequence_instance_id), message);
         IF outcome <> 'requeued' THEN
@@ -5086,9 +5628,11 @@ EXCEPTION
         END IF;
 END $$;
 
--- Hands out a stored message: it counts as processed when this transaction commits. Returns NULL if there is no such
--- message. For "with_time", see _inbox_mark_processed(): a plain retry needs the time, so that a late inbox_fail()
--- cannot bring it back. Expects the claim, and the instance to be locked. Locks the record.
+-- Hands out a stored message: it counts as processed when this transaction commits. Returns its record, or NULL if
+-- there is none. Expects the claim, and the instance to be locked. Locks the record.
+--
+--     with_time   as in _inbox_mark_processed(). A plain retry always gets the time, so that a late inbox_fail() cannot
+--                 bring it back
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
@@ -5096,16 +5640,17 @@ LANGUAGE plpgsql AS $$
 DECLARE
     kind    text := CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END;
     message @extschema@.sequenced_message;
+    ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
     DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
     IF FOUND THEN
         PERFORM @extschema@._inbox_mark_processed(
             declared, message.message_type, message.idempotence_id, message.created_at,
             with_time OR instance.id IS NULL AND message.state = 'FAILED');
-        PERFORM @extschema@._inbox_release_successors(declared, instance, message.position);
-        PERFORM @extschema@._inbox_count(kind, message.message_type, 'released');
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
+        ignored := @extschema@._inbox_count(kind, message.message_type, 'released');
         IF message.attempts > 0 THEN
-            PERFORM @extschema@._inbox_count(kind, message.message_type, 'retried');
+            ignored := @extschema@._inbox_count(kind, message.message_type, 'retried');
         END IF;
     END IF;
     RETURN message;
@@ -5122,11 +5667,14 @@ BEGIN
             'Roll back to it, or roll back everything, and then record the failure.';
 END $$;
 
--- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. "known" is the record that
--- it already has. Expects the instance to be locked, and the caller to have deleted the claim.
+-- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. Expects the instance to be
+-- locked, and the caller to have deleted the claim.
+--
+--     keeps_content   as in _inbox_store_message()
+--     known           the record that it already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea, known @extschema@.sequenced_message)
+    payload bytea, keeps_content boolean, known @extschema@.sequenced_message)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5137,12 +5685,15 @@ BEGIN
     message.position := stand.place;
     message.rejected_because := stand.rejected_because;
     message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
-    PERFORM @extschema@._inbox_store_message(message, payload);
+    IF known.invalid ->> 'consumer' <> declared.name THEN     -- another sequence has declared its type since
+        message.invalid := known.invalid || jsonb_build_object('consumer', declared.name);
+    END IF;
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content);
     IF instance.id IS NOT NULL THEN
         PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
-    IF @extschema@._inbox_has_line(declared) AND known.sequence_instance_id <> instance.id THEN
+    IF @extschema@._inbox_uses_lines(declared) AND known.sequence_instance_id <> instance.id THEN
         -- It has failed in another context before.
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
@@ -5152,10 +5703,13 @@ BEGIN
     END IF;
 END $$;
 
--- Locks the instance of a stored message, and reads the message after that. "declared" and "instance" are NULL for a
--- plain consumer. Settles the INCOMING messages, a large backlog only if the caller "needs_all".
+-- Locks the instance of a stored message, settles its INCOMING messages, and reads the message after that. For a plain
+-- consumer, it only reads the message, and the declaration and the instance are NULL.
+--
+--     settles_all   whether it also settles a backlog of more than 100 messages
+--     message       the record with an empty payload, or NULL if it is gone
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
-    stored bigint, needs_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
+    stored bigint, settles_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -5168,111 +5722,178 @@ BEGIN
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
         instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
-            CASE WHEN needs_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
+            CASE WHEN settles_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
     END LOOP;
     message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
 END $$;
 -- The admission of a new message with a context: its locks, its claim, and the decision of its ordering.
+-- _inbox_insert_claim() explains the purpose of a claim.
 
--- Does _inbox_arrival_claim() for a message that may replace its own failure, for which it needs the lock of that
--- line. Locks of instances come before claims: if a failure has started a line while this waited for the claim, the
--- inner block gives the claim back, and this begins again.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
-    declared @extschema@.sequence_type, locked @extschema@.sequence_instance, context text, type text, key text)
-RETURNS record
+-- Claims a message of an arrival stream. Then looks for a line again, because the claim may have waited:
+--
+--     1. A finds no line, and so locks nothing.
+--     2. B records a failure in the same context, which starts a line, and commits.
+--     3. A gets the claim. Without the second look, it would overtake that failure.
+--
+-- A cannot wait for that line, because whoever has locked it may be waiting for A's claim.
+--
+--     instance     the line that the caller has locked, or NULL. Afterwards, the line that the message must join
+--     is_claimed   false for a duplicate
+--     is_busy      whether another transaction has locked that line
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
 LANGUAGE plpgsql AS $$
 DECLARE
-    line record;
+    lock record;
 BEGIN
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+    is_busy := false;
+    IF is_claimed AND instance.id IS NULL AND @extschema@._inbox_has_line(declared, context) THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        instance := lock.instance;
+        is_busy := lock.is_busy;
+    END IF;
+END $$;
+
+-- Does the same for a message that may replace its own failure. That needs the lock of the line, so this does wait for
+-- one that has appeared: the inner block gives the claim back first, and the loop begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    is_busy := false;
     LOOP
         PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
         BEGIN
-            line := @extschema@._inbox_arrival_claim(declared, locked, context, type, key);
-            EXIT WHEN line.new_line IS NOT TRUE;
+            IF instance.id IS NULL THEN
+                instance := @extschema@._inbox_lock_line(declared, context);
+            END IF;
+            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT @extschema@._inbox_has_line(declared, context);
             RAISE SQLSTATE 'IB001';
         EXCEPTION
             WHEN SQLSTATE 'IB001' THEN NULL;
         END;
     END LOOP;
-    RETURN line;
 END $$;
 
--- Locks the context of a message, unless the caller passes its locked "instance", takes the claim, and decides. Returns
--- what _inbox_decide() returns, or the decision duplicate, or incoming if the message can only get its place later.
--- If the caller "will_process" the message as soon as it may run, its claim is marked as processed right away.
--- "is_stored" says whether the message may have a record, and afterwards whether it has one.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
-    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
-    INOUT place bigint, will_process boolean, INOUT is_stored boolean, OUT decision text, OUT reason text,
-    OUT rejected_because text)
+-- Does _inbox_admit() for an arrival stream. It claims first, because most contexts have no instance to decide in.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_then_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
 LANGUAGE plpgsql AS $$
 DECLARE
-    line    record;
-    lock    record;
-    known   @extschema@.sequenced_message;
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    claim   record;
+    settled @extschema@.sequence_instance;
     verdict record;
 BEGIN
-    decision := 'duplicate';
-    IF declared.ordering <> 'arrival' THEN
-        IF is_stored AND @extschema@._inbox_has_line(declared) THEN
-            PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
-        END IF;
-        instance := CASE
-            WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
-            ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
-        END;
-        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
-        IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance.id,
-            CASE WHEN will_process AND verdict.decision = 'process' THEN 'processed' ELSE 'stored' END)
-        THEN
-            RETURN;
-        END IF;
-        is_stored := @extschema@._inbox_is_stored(type, key);
+    IF may_replace THEN
+        claim := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
     ELSE
-        IF is_stored THEN
-            line := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key);
-        ELSE
-            line := @extschema@._inbox_arrival_claim(declared, instance, context, type, key);
-        END IF;
-        IF NOT line.is_claimed THEN
-            RETURN;
-        END IF;
-        is_stored := line.is_stored;
-        IF (line.instance).id IS NULL AND line.new_line IS NOT TRUE THEN     -- nothing is in line
-            decision := 'process';
-            RETURN;
-        END IF;
-        instance := line.instance;
+        claim := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
+    END IF;
+    IF NOT claim.is_claimed THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := claim.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    IF instance.id IS NULL THEN     -- nothing is in line
+        decision := 'process';
+        RETURN;
+    END IF;
+
+    -- The INCOMING messages get their places first. If they cannot, it becomes one of them.
+    settled := CASE
+        WHEN claim.is_busy THEN NULL
+        WHEN message.sequence_instance_id IS NULL THEN @extschema@._inbox_settle_few(declared, instance)
+        ELSE @extschema@._inbox_settle(declared, instance)
+    END;
+    IF settled.id IS NULL THEN
         decision := 'incoming';
         reason := 'waits for an earlier message of its context';
-        IF line.new_line THEN     -- whoever has locked it may be waiting for this claim
-            lock := @extschema@._inbox_try_lock_context(declared, context);
-            instance := lock.instance;
-            IF lock.is_busy THEN
-                RETURN;
-            END IF;
-        END IF;
-        IF is_stored THEN
-            instance := @extschema@._inbox_settle(declared, instance);
-            known := @extschema@._inbox_find_message(type, key, false);
-            place := CASE WHEN known.sequence_instance_id = instance.id THEN known.position END;
-        ELSE
-            line.instance := @extschema@._inbox_settle_few(declared, instance);
-            IF (line.instance).id IS NULL THEN
-                RETURN;
-            END IF;
-            instance := line.instance;
-        END IF;
-        verdict := @extschema@._inbox_decide(declared, instance, type, key, place);
+        RETURN;
+    ELSIF message.sequence_instance_id = instance.id THEN     -- it takes the place of its failure
+        message.position := (@extschema@._inbox_find_message(type, key, false)).position;
     END IF;
+    verdict := @extschema@._inbox_decide(declared, settled, type, key, message.position);
     instance := verdict.instance;
-    place := verdict.place;
+    message.position := verdict.place;
+    message.rejected_because := verdict.rejected_because;
     decision := verdict.decision;
     reason := verdict.reason;
-    rejected_because := verdict.rejected_because;
 END $$;
 
--- What is known about a duplicate: its instance, its record, and a reason if it was first received elsewhere.
+-- Does _inbox_admit() for the other orderings. They decide first, because their claims record whether a message runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide_then_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    verdict record;
+BEGIN
+    IF may_replace AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
+    END IF;
+    instance := CASE
+        WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
+        ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
+    END;
+    verdict := @extschema@._inbox_decide(declared, instance, type, key, message.position);
+    IF NOT @extschema@._inbox_insert_claim(
+        declared, type, key, instance.id, CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
+    THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := verdict.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Claims a new message and decides on it. _inbox_accept() carries out the results.
+--
+--     instance       the locked instance of the context. With NULL, this locks it, but for an arrival stream only if
+--                    the message may have a record. Afterwards, NULL means that an arrival context has no line
+--     message        afterwards also has its place, why it is rejected, and the instance of an earlier failure
+--     will_process   whether the caller runs it as soon as it may. Its claim is then marked as processed right away
+--     may_replace    whether it may have a record
+--     decision       that of _inbox_decide(), 'duplicate', or 'incoming' if it can only get its place later
+--     reason         why it cannot run
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, will_process boolean, may_replace boolean, OUT decision text,
+    OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    purpose text := CASE WHEN will_process THEN 'processed' ELSE 'stored' END;
+    verdict record;
+BEGIN
+    IF declared.ordering = 'arrival' THEN
+        verdict := @extschema@._inbox_claim_then_decide(declared, instance, context, message, purpose, may_replace);
+    ELSE
+        verdict := @extschema@._inbox_decide_then_claim(declared, instance, context, message, purpose, may_replace);
+    END IF;
+    instance := verdict.instance;
+    message := verdict.message;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Returns what is known about a duplicate. Raises an error if its position shows that it is a different message.
+--
+--     instance   the instance that has received it, or else that of the context
+--     stored     the id of its record, if it has one
+--     reason     says so if it was first received elsewhere
+--     released   whether that instance has a READY message
 CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
@@ -5291,24 +5912,23 @@ BEGIN
         released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
         RETURN;
     END IF;
+    PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
     instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
     SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
     IF first_context IS DISTINCT FROM context THEN
         SELECT i.* INTO here FROM @extschema@.sequence_instance i
         WHERE i.name = declared.name AND i.context_id = context;
         instance := coalesce(instance, here.id);
-        IF declared.ordering = 'position' THEN
-            reason := @extschema@._inbox_position_of_duplicate(declared, here, message, context, first_context);
-        END IF;
-        reason := coalesce('the message was received in context "' || first_context || '"', reason);
+        reason := 'the message was received in context "' || first_context || '"';
     END IF;
     released := @extschema@._inbox_stores(instance, 'READY');
 END $$;
 -- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
 -- others to the code for single messages, and has the same result as that would have.
 --
--- A batch is a set of parallel arrays, and "ns" are the subscripts of the messages that a step may take. Every lookup
--- is a scalar subquery or has a LIMIT, so that Postgres cannot turn it into a join that reads a whole table.
+-- A batch is a set of parallel arrays, one for each field of its messages. The parameter ns has the subscripts of the
+-- messages that a step may take: the selected ones. Every lookup is a scalar subquery or has a LIMIT, so that Postgres
+-- cannot turn it into a join that reads a whole table.
 
 -- Returns the instance of each context, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
@@ -5320,25 +5940,32 @@ BEGIN
 END $$;
 
 -- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
--- the new messages "ns" need. Returns the instance of each message, or NULL.
+-- the selected messages need. Returns the instance of each message, or NULL.
+--
+--     instances   the result of _inbox_find_instances(), or NULL if no message is selected
+--     spared      the messages that need no lock. Their instance is NULL in the result
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
-    declared @extschema@.sequence_type, contexts text[], ns integer[])
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[], spared integer[])
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     needs_all boolean := declared.ordering <> 'arrival';
-    instances bigint[] := CASE WHEN ns <> '{}' THEN @extschema@._inbox_find_instances(declared.name, contexts) END;
+    subscript integer;
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
     ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
         RETURN instances;
     END IF;
+    FOREACH subscript IN ARRAY coalesce(spared, '{}') LOOP
+        contexts[subscript] := NULL;
+    END LOOP;
     RETURN ARRAY(
         WITH locked AS MATERIALIZED (
             SELECT c.members, (
                 SELECT i.id FROM @extschema@.sequence_instance i
-                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN')
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN' OR (
+                    SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1))
                 FOR NO KEY UPDATE) AS instance
             FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members
                 FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
@@ -5368,8 +5995,12 @@ BEGIN
     RETURN instances;
 END $$;
 
--- Updates each instance once: for the reason, see _inbox_lock_instance(). "passed" has an instance once for each
--- message that was processed in it. A line that is not complete is open afterwards. Expects them to be locked.
+-- Updates each instance once: for the reason, see _inbox_lock_instance(). A line that is not complete is open
+-- afterwards. Expects them to be locked.
+--
+--     touched    all instances in which the batch has processed or stored a message
+--     passed     an instance once for each message that was processed in it
+--     complete   the instances to close
 CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
     declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
 RETURNS void
@@ -5393,9 +6024,11 @@ BEGIN
     END IF;
 END $$;
 
--- Claims new messages, all or none. Returns false if another transaction has claimed or stored one of them since the
--- caller looked, or has started a line for it, or if it may be known under one of the claim names "aliases". Expects
--- the gate, and the instances to be locked.
+-- Claims the selected new messages, all or none. Returns false if another transaction has claimed or stored one of them
+-- since the caller looked, or has started a line for it. Expects the gate, and the instances to be locked.
+--
+--     aliases   the other claim names of the messages. It also returns false if one may be known under them
+--     states    for each selected message, its state in the plan
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
     ns integer[], states text[])
@@ -5421,21 +6054,31 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts whose messages "ns" are a run: the only READY message, and the waiting ones that follow it. With
--- position ordering, they must have the next positions. Returns those messages and their records, the "successors"
--- that they release with their instances, and the lines that they leave "complete".
+-- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
+-- With position ordering, they must have the next positions.
+--
+--     positions    those that the batch gives them, which must be the stored ones. NULL with arrival ordering
+--     ns           afterwards only has the messages of those contexts
+--     records      the ids of their records
+--     successors   the records that the runs release
+--     released     the instance of each of those
+--     complete     the lines that the runs leave empty
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
-    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
-    OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
     WITH run AS (
         SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
+            -- Only an arrival line has no next position. It is complete if no record follows the run.
             i.next_position IS NULL AND cardinality(line.ids) = c.length AND NOT i.has_incoming AS is_complete,
+            -- The record that follows is released, unless there is a gap before its position.
             CASE WHEN (line.places[c.length + 1] - c.length <> i.next_position) IS NOT TRUE
                 THEN line.ids[c.length + 1]
             END AS successor
+        -- c: the selected messages of each context, in the order of the batch.
         FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
+        -- i: its instance, if that is open and has no retry, dead letter, skipped or forced message in the way.
         CROSS JOIN LATERAL (
             SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
             WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND CASE
@@ -5443,13 +6086,16 @@ BEGIN
                 ELSE greatest(0, l.last_failed, l.last_skipped) < l.next_position
             END) IS TRUE
             LIMIT 1) AS i
+        -- line: the front of the line, with one record more than the batch has messages. A second READY one is read
+        -- only to notice it.
         CROSS JOIN LATERAL (
             SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
-                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]) AS matches,
+                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]
+                  AND (m.position <> positions[c.ns[m.rank]]) IS NOT TRUE) AS matches,
                 count(*) FILTER (WHERE m.rank = 1) AS ready
             FROM (
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
-                    FROM @extschema@.sequenced_message o
+                 FROM @extschema@.sequenced_message o
                  WHERE o.sequence_instance_id = c.instance AND o.state = 'READY' LIMIT 2)
                 UNION ALL
                 (SELECT o.id, o.position, o.message_type, o.idempotence_id,
@@ -5457,8 +6103,10 @@ BEGIN
                  FROM @extschema@.sequenced_message o
                  WHERE o.sequence_instance_id = c.instance AND o.state = 'WAITING' LIMIT c.length)
                 ORDER BY rank) AS m) AS line
+        -- The records are the selected messages, in their order. Only the first is READY, and it has a place. No
+        -- WAITING one can be ahead of it: with no failure in the way, that would have been released, too.
         WHERE line.matches = c.length AND line.ready = 1 AND line.places[1] > 0
-          AND (line.places[2] <= line.places[1]) IS NOT TRUE
+          -- Positions begin with the next one, and have no gap.
           AND (i.next_position IS NULL
               OR line.places[1] = i.next_position AND line.places[c.length] - c.length = i.next_position - 1))
     SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o),
@@ -5494,7 +6142,7 @@ END $$;
 -- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
 -- taken. Expects the instances to be locked, and locks the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
-    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], ns integer[])
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[], ns integer[])
 RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5520,7 +6168,9 @@ BEGIN
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance));
         END LOOP;
     ELSE
-        runs := @extschema@._inbox_find_runs(declared, instances, types, keys, ns);
+        runs := @extschema@._inbox_find_runs(
+            declared, instances, types, keys, CASE WHEN @extschema@._inbox_has_positions(declared) THEN positions END,
+            ns);
         ns := runs.ns;
         passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
         PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
@@ -5531,6 +6181,27 @@ BEGIN
     RETURN coalesce(ns, '{}');
 END $$;
 
+-- Writes the records of the selected messages, unless their state is PROCESSED. Expects their claims.
+--
+--     are_due   whether those that do not wait get a due time
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_records(
+    types text[], keys text[], instances bigint[], labels text[], payloads bytea[], message_keys bytea[],
+    all_headers jsonb[], ns integer[], states text[], places bigint[], are_due boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    INSERT INTO @extschema@.sequenced_message
+        (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
+         payload, message_key, headers, label, is_tombstone)
+    SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state,
+        CASE WHEN are_due AND p.state <> 'WAITING' THEN now END, now,
+        payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
+    FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
+        ORDER BY u.n) AS p;
+END $$;
+
 -- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all. Expects the
 -- instances to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
@@ -5539,18 +6210,12 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    now  timestamptz := clock_timestamp();
-    due  timestamptz := CASE WHEN declared.ordering IS DISTINCT FROM 'conditions' THEN now END;     -- of a sure head
-    used record;
+    are_heads boolean := declared.ordering IS DISTINCT FROM 'conditions';     -- the READY ones, for sure
+    used      record;
 BEGIN
     IF 'PROCESSED' <> ANY (states) THEN
-        INSERT INTO @extschema@.sequenced_message
-            (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
-             payload, message_key, headers, label, is_tombstone)
-        SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state, CASE p.state WHEN 'READY' THEN due END, now,
-            payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
-        FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
-            ORDER BY u.n) AS p;
+        PERFORM @extschema@._inbox_insert_records(
+            types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_heads);
     END IF;
     SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
         coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
@@ -5561,16 +6226,183 @@ BEGIN
             declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
         PERFORM @extschema@._inbox_notify(used.ready);
     END IF;
-    IF due IS NULL AND used.ready IS NOT NULL THEN
+    IF NOT are_heads AND used.ready IS NOT NULL THEN
         PERFORM @extschema@._inbox_promote_heads(ARRAY(SELECT DISTINCT unnest(used.ready)));
     END IF;
+END $$;
+-- Set-based steps for INCOMING messages: a batch stores them without the lock of their instance, and a poll gives them
+-- their places. batch.sql explains the parameters.
+
+-- Finds the contexts in which a take would only store the selected new messages, while a poll has work there. A batch
+-- must not lock those, because it keeps its locks while the handlers of other contexts run:
+--
+--     1. A batch locks a context, and stores a message behind a retry that is due.
+--     2. A poll skips the context, because it is locked.
+--     3. The batch commits, and the next one locks it again. The retry never runs.
+--
+-- The line may move on before the messages are stored. That does no harm: they then get their places as READY. It only
+-- keeps the instances from being deleted.
+--
+--     ns       afterwards only has the messages of the other contexts, or is NULL
+--     behind   the messages of those contexts, or NULL
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_behind_lines(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT behind integer[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(u.n) INTO behind
+    FROM (
+        SELECT b.ns FROM @extschema@._inbox_by_instance(instances, ns) AS b
+        WHERE (
+            SELECT CASE
+                -- Where messages have places, one without a place holds nothing back.
+                WHEN NOT l.has_incoming AND CASE declared.ordering
+                    WHEN 'conditions' THEN l.head IS NULL AND NOT l.has_retry
+                    ELSE declared.ordering = 'arrival' AND l.state <> 'OPEN' OR coalesce(l.last_ready, (
+                        SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = l.id
+                        ORDER BY 1 LIMIT 1)) IS NULL
+                END THEN false
+                WHEN declared.ordering <> 'arrival' AND EXISTS (
+                    SELECT FROM unnest(b.ns) AS n WHERE CASE declared.ordering
+                        WHEN 'position' THEN positions[n] <= l.next_position
+                        ELSE @extschema@._inbox_conditions_blocker(declared, l.id, types[n], keys[n]) IS NULL
+                    END) THEN false
+                ELSE (SELECT true FROM @extschema@.sequence_instance i WHERE i.id = l.id FOR KEY SHARE SKIP LOCKED)
+            END
+            FROM @extschema@._inbox_line l WHERE l.id = b.instance)
+        OFFSET 0) AS c
+    CROSS JOIN unnest(c.ns) AS u (n);
+    IF behind IS NOT NULL THEN
+        ns := nullif(ARRAY(SELECT unnest(ns) EXCEPT SELECT unnest(behind)), '{}');
+    END IF;
+END $$;
+
+-- Claims the selected new messages and stores them as INCOMING, all or none, as in _inbox_claim_all(). Expects the
+-- gate, and the instances to be kept from being deleted.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_incoming(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
+    positions bigint[], labels text[], payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    states text[] := array_fill('INCOMING'::text, ARRAY[cardinality(ns)]);
+    places bigint[] := CASE
+        WHEN @extschema@._inbox_has_positions(declared) THEN ARRAY(SELECT positions[n] FROM unnest(ns) AS n)
+    END;
+BEGIN
+    IF NOT @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, ns, states) THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_insert_records(
+        types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_due => true);
+    PERFORM @extschema@._inbox_notify(ARRAY(SELECT DISTINCT instances[n] FROM unnest(ns) AS n));
+    RETURN true;
+END $$;
+
+-- Gives INCOMING messages their places, if the plan for a batch of new messages has them. Returns the subscripts of
+-- those. Expects the instances to be locked, and locks the records.
+--
+--     records   the ids of the first INCOMING records of each instance, in their order
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_batch(
+    declared @extschema@.sequence_type, records bigint[], instances bigint[], types text[], positions bigint[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    plan    record := @extschema@._inbox_plan_batch(
+        declared, instances, types, positions, ARRAY(SELECT generate_subscripts(records, 1)), will_process => false,
+        may_store => true, are_incoming => true);
+    settled record;
+BEGIN
+    IF plan.ns IS NULL THEN
+        RETURN NULL;
+    END IF;
+    FOR settled IN SELECT records[p.n] AS id, p.* FROM unnest(plan.ns, plan.states, plan.places) AS p (n, state, place)
+    LOOP
+        UPDATE @extschema@.sequenced_message m SET state = settled.state, position = settled.place,
+            next_attempt_at = CASE settled.state WHEN 'READY' THEN now END, state_changed_at = now
+        WHERE m.id = settled.id;
+    END LOOP;
+    PERFORM @extschema@._inbox_update_instances(
+        declared, ARRAY(SELECT instances[n] FROM unnest(plan.ns) AS n), passed => '{}', complete => '{}');
+    PERFORM @extschema@._inbox_notify(
+        ARRAY(SELECT instances[p.n] FROM unnest(plan.ns, plan.states) AS p (n, state) WHERE p.state = 'READY'));
+    RETURN plan.ns;
+END $$;
+
+-- Settles up to this many INCOMING messages of these instances, and returns their number. Locks the instances, and
+-- skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
+    declared @extschema@.sequence_type, lines bigint[], at_most integer)
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    records   bigint[];
+    instances bigint[];
+    types     text[];
+    positions bigint[];
+    settled   integer[];
+    rest      record;
+BEGIN
+    lines := ARRAY(
+        SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (lines) AND (i.name = declared.name) IS TRUE
+        LIMIT at_most FOR NO KEY UPDATE SKIP LOCKED);
+    SELECT array_agg(m.id), array_agg(m.instance), array_agg(m.message_type), array_agg(m.position)
+    INTO records, instances, types, positions
+    FROM (
+        SELECT f.* FROM unnest(lines) AS l (id) CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival LIMIT at_most) AS f
+        LIMIT at_most) AS m;
+    IF records IS NULL THEN
+        RETURN 0;
+    ELSIF NOT @extschema@._inbox_is_recording(declared) THEN
+        settled := @extschema@._inbox_settle_batch(declared, records, instances, types, positions);
+    END IF;
+    FOR rest IN
+        SELECT instances[u.n] AS instance, array_agg(records[u.n] ORDER BY u.n) AS incoming
+        FROM (SELECT generate_subscripts(records, 1) EXCEPT SELECT unnest(settled)) AS u (n) GROUP BY 1 ORDER BY 1
+    LOOP
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(rest.instance), rest.incoming);
+    END LOOP;
+    RETURN cardinality(records);
+END $$;
+
+-- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
+-- their instances, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, types text[], contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    lines bigint[];
+    after bigint := 0;
+BEGIN
+    IF contexts IS NOT NULL THEN
+        lines := ARRAY(
+            SELECT l.id FROM unnest(contexts) AS c (context) CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@._inbox_line o
+                WHERE o.name = declared.name AND o.context_id = c.context AND o.has_incoming LIMIT 1) AS l);
+        PERFORM @extschema@._inbox_try_settle(declared, lines, at_most);
+        RETURN;
+    END IF;
+    WHILE at_most > 0 LOOP
+        SELECT array_agg(DISTINCT f.instance), max(f.instance) INTO lines, after
+        FROM (
+            SELECT m.instance FROM unnest(types) AS t (name) CROSS JOIN LATERAL (
+                SELECT o.instance FROM @extschema@._inbox_incoming_by_type o
+                WHERE o.message_type = t.name AND o.instance > after ORDER BY 1 LIMIT at_most) AS m
+            ORDER BY 1 LIMIT at_most) AS f;
+        EXIT WHEN lines IS NULL;
+        at_most := at_most - @extschema@._inbox_try_settle(declared, lines, at_most);
+    END LOOP;
 END $$;
 -- Housekeeping of instances and stored messages.
 -- Access: operator.
 
--- Deletes the expired dead letters of plain consumers. The instance of a stream may never be deleted, so its old
--- messages expire one by one, too: dead letters that hold nothing back, and the error texts of skipped messages, which
--- can contain personal data. Returns the number of changes. Locks only records, and skips locked ones.
+-- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
+-- stream may never be deleted, so its dead letters that hold nothing back expire one by one, too. A position that is
+-- skipped before its turn only loses its error texts, because _inbox_advance() needs the record to pass it. Returns the
+-- number of changes. Locks only records, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -5580,29 +6412,38 @@ BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
         WHERE m.state_changed_at < ended_before
-          AND isfinite(m.state_changed_at)     -- with the next two lines, the predicate of the index
-          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at)
-              OR m.state = 'SKIPPED' AND (m.last_error IS NOT NULL OR m.errors <> '[]'))
-          AND (m.state = 'SKIPPED' OR m.sequence_instance_id IS NULL OR (
-              SELECT CASE s.ordering
-                  WHEN 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
+          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
+          AND (m.sequence_instance_id IS NULL OR (
+              SELECT CASE
+                  WHEN m.state = 'SKIPPED' THEN m.last_error IS NOT NULL OR m.errors <> '[]'
+                      OR (m.position >= i.next_position AND NOT m.rejected) IS NOT TRUE
+                  WHEN NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN false
+                  WHEN s.ordering = 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
                   ELSE m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken'
                       OR NOT EXISTS (
                           SELECT FROM @extschema@.sequenced_message w
                           WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
               END
               FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
-              WHERE i.id = m.sequence_instance_id AND @extschema@._inbox_is_stream(s.ordering, s.required_types)))
+              WHERE i.id = m.sequence_instance_id))
         ORDER BY m.state_changed_at
         LIMIT batch_size
         FOR UPDATE SKIP LOCKED);
-    DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (old) AND m.state <> 'SKIPPED';
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = ANY (old) AND (m.state <> 'SKIPPED' OR m.rejected OR (
+        SELECT m.position >= i.next_position FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+        IS NOT TRUE);
     UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
     RETURN cardinality(old);
 END $$;
 
--- Of the given ended instances, returns those whose claims and dead letters are all older than their retention. Without
--- a list, returns any of them.
+-- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
+-- retention. Without a list, returns any of them. The list keeps the second look to the instances that are locked:
+--
+--     1. Housekeeping finds removable instances, and locks those that it can.
+--     2. A consumer has one of the others, and is storing a message in it.
+--     3. Without the list, the DELETE would wait for the consumer, and then delete its new message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -5623,8 +6464,8 @@ BEGIN
               SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED'
-                AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state_changed_at > failed_before))
+              WHERE m.sequence_instance_id = i.id AND (m.state_changed_at > failed_before
+                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at)))
         LIMIT batch_size);
 END $$;
 
@@ -5698,8 +6539,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does one batch of each kind of work above. "more" says that one of them has a backlog. Locks the declarations, then
+-- Does one batch of each kind of work above, and returns the numbers of instances. Locks the declarations, then
 -- instances.
+--
+--     more   whether one kind has a backlog
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
     batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
 LANGUAGE plpgsql AS $$
@@ -5722,14 +6565,14 @@ BEGIN
     more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
         OR more;
 END $$;
--- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
--- a producer.
+-- The twin of standalone/defaults.sql. Functions in SQL would be inlined whenever a call is planned, which slows down
+-- every statement that is not prepared.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
-LANGUAGE sql STABLE RETURN 'omitted'::bytea || timestamptz_send(now()) || int4send(pg_backend_pid());
+LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'inbox_no_payload_6_wrapper';
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
-LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
+LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'inbox_no_payload_text_6_wrapper';
 -- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
 --
 -- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
@@ -5767,14 +6610,27 @@ BEGIN
     RETURN current_setting('inbox.guard', true) IS NOT DISTINCT FROM 'open'
         OR EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
 END $$;
--- What inbox_take(), inbox_put() and inbox_record_failure() do with a delivery before they decide on it: they find its
--- key, look for a stored copy, and validate it. "declared" is the sequence named like the consumer, or NULL.
+-- Turns the arguments of inbox_take(), inbox_put() and inbox_record_failure() into a delivery. The functions of
+-- protocol/ pass it on in these parameters:
+--
+--     intent        what the caller does with a message that may run: 'take', 'put' or 'fail'
+--     declared      the sequence that is named like the consumer, or NULL
+--     consumer      as in the public call
+--     context       as in the public call
+--     message       the other arguments, as a row of sequenced_message that is not stored yet
+--     payload       its bytes. NULL is a tombstone if the row says so, and otherwise means that they were omitted
+--     claim_names   the names under which the consumer may know the message. A new claim gets the first one
+--     may_replace   whether the message has a record before it is claimed, whose instance must then be locked, too
 
 -- Whether one of the two arguments differs from its default, which each edition defines.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, payload_text text) RETURNS boolean
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_payload_passed(payload bytea, payload_text text) RETURNS boolean
 LANGUAGE sql STABLE
 RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
     OR payload_text IS DISTINCT FROM @extschema@._inbox_no_payload_text();
+
+-- Whether a delivery or a record has a payload. A tombstone counts as one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, is_tombstone boolean) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN payload IS NOT NULL OR is_tombstone;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_payload() RETURNS void
 LANGUAGE sql AS $$
@@ -5782,6 +6638,7 @@ SELECT @extschema@._inbox_raise_invalid(
     'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
     'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.') $$;
 
+-- Returns the bytes that one of the two arguments has, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -5795,7 +6652,7 @@ BEGIN
     RETURN coalesce(bytes, encoded);
 END $$;
 
--- Locks the declarations.
+-- Checks the name of a consumer, and returns its sequence, or NULL. Locks the declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -5806,58 +6663,30 @@ BEGIN
     RETURN CASE WHEN @extschema@._inbox_lock_declarations() THEN @extschema@._inbox_declaration(consumer) END;
 END $$;
 
--- Returns the first half of a message's key. Its type only counts in a sequence that is declared with types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_key_type(is_untyped boolean, consumer text, context text, type text)
+-- Returns the type under which a message is claimed and stored. Its label only counts if it has a context, and its
+-- sequence is declared with types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_type(is_untyped boolean, consumer text, context text, label text)
 RETURNS text
-LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(type, consumer) END;
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(label, consumer) END;
 
--- "is_tombstone" is NULL if the payload was omitted.
+-- Returns the row of a delivery. The caller still has to mark a tombstone.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
-    declared @extschema@.sequence_type, consumer text, key text, context text, is_tombstone boolean, type text,
-    place bigint, message_key bytea, headers jsonb)
+    declared @extschema@.sequence_type, consumer text, key text, context text, label text, place bigint,
+    message_key bytea, headers jsonb)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     message @extschema@.sequenced_message;
 BEGIN
-    message.message_type := @extschema@._inbox_key_type(
-        @extschema@._inbox_is_untyped(declared), consumer, context, type);
+    message.message_type := @extschema@._inbox_message_type(
+        @extschema@._inbox_is_untyped(declared), consumer, context, label);
     message.idempotence_id := key;
     message.position := CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END;
     message.message_key := message_key;
     message.headers := headers;
-    message.label := type;
-    message.is_tombstone := is_tombstone;
+    message.label := label;
+    message.is_tombstone := false;
     RETURN message;
-END $$;
-
--- Returns the claim names under which the consumer may know a message, today's first. The others are those that it has
--- with or without a context, or had under an earlier declaration, if it "has_former" types.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
-    declared @extschema@.sequence_type, consumer text, context text, type text, has_former boolean)
-RETURNS text[]
-LANGUAGE plpgsql AS $$
-DECLARE
-    is_untyped  boolean := @extschema@._inbox_is_untyped(declared);
-    own         text := CASE
-        WHEN context IS NULL THEN consumer
-        ELSE @extschema@._inbox_stream_name(@extschema@._inbox_key_type(is_untyped, consumer, context, type))
-    END;
-    was_untyped boolean;
-    had_type    boolean;
-    others      text[];
-BEGIN
-    IF has_former THEN
-        SELECT bool_or(f.for_all_types), bool_or(f.message_type = type AND type <> consumer) INTO was_untyped, had_type
-        FROM @extschema@.sequence_former_type f WHERE f.sequence_name = consumer AND f.message_type IN (consumer, type);
-    END IF;
-    IF is_untyped OR was_untyped THEN
-        others := @extschema@._inbox_names_of(consumer);
-    END IF;
-    IF had_type IS TRUE AND @extschema@._inbox_sequence_of(type) IS NULL THEN
-        others := others || @extschema@._inbox_stream_name(type);
-    END IF;
-    RETURN own || array_remove(others, own);
 END $$;
 
 -- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
@@ -5876,29 +6705,145 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
-LANGUAGE sql IMMUTABLE RETURN key ^@ 'invalid:' AND length(key) = 72;
+LANGUAGE sql IMMUTABLE RETURN key IS NOT NULL AND key ^@ 'invalid:' AND length(key) = 72;
 
--- Returns the stored copy of a delivery. One that inbox_fail() stored without a payload does not count: it needs the
--- resend. A dead letter that was invalid, or rejected for its position or type, "yields" to a valid delivery.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
-    consumer text, claim_names text[], key text, has_payload boolean,
-    OUT stored bigint, OUT name text, OUT is_dead boolean, OUT yields boolean)
+-- Returns the claim names of a message under today's declaration. A stream without types knows a message by its id
+-- alone, so a delivery with a context and one without are the same message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_current_claim_names(is_untyped boolean, context text, type text)
+RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN is_untyped AND context IS NULL THEN ARRAY[type, @extschema@._inbox_stream_name(type)]
+    WHEN is_untyped THEN ARRAY[@extschema@._inbox_stream_name(type), type]
+    WHEN context IS NULL THEN ARRAY[type]
+    ELSE ARRAY[@extschema@._inbox_stream_name(type)]
+END;
+
+-- Returns all claim names of a message: those of today's declaration, and then those of earlier ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
+    declared @extschema@.sequence_type, consumer text, key text, context text, label text)
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    names      text[] := @extschema@._inbox_current_claim_names(
+        is_untyped, context, @extschema@._inbox_message_type(is_untyped, consumer, context, label));
+    former     record;
+BEGIN
+    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = label AND label <> consumer) AS had_type
+    INTO former
+    FROM @extschema@.sequence_former_type f WHERE f.sequence_name = consumer AND f.message_type IN (consumer, label);
+    IF former.was_untyped AND NOT is_untyped THEN
+        names := names || array_remove(@extschema@._inbox_names_of(consumer), names[1]);
+    END IF;
+    -- Once another sequence has declared the type, its claims are no longer ours.
+    IF former.had_type AND @extschema@._inbox_sequence_of(label) IS NULL THEN
+        names := names || array_remove(ARRAY[@extschema@._inbox_stream_name(label)], names[1]);
+    END IF;
+    -- An invalid message with this id is stored as a plain one. It comes back after an operator has retried it.
+    IF @extschema@._inbox_is_substitute_id(key) THEN
+        names := names || array_remove(ARRAY[consumer], names[1]);
+    END IF;
+    RETURN names;
+END $$;
+-- Pausing a consumer. A pause takes no lock, so running handlers finish.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_paused(name text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    FOREACH name IN ARRAY claim_names LOOP
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name);
+END $$;
+
+-- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_pause.consumer;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = consumer) AND NOT EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.message_type = consumer AND num_nulls(m.sequence_instance_id) = 1)
+    THEN
+        IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
+            RAISE WARNING USING
+                MESSAGE = format('consumer "%s" is not known', @extschema@._inbox_shorten(consumer)),
+                DETAIL = 'No sequence, stored message or recent claim has this consumer. It is paused anyway.',
+                HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
+        END IF;
+    END IF;
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (consumer) ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_pause IS
+    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
+
+-- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_resume.consumer;
+    now      timestamptz := clock_timestamp();
+    since    timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
+    INTO since;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.sequence_instance i
+    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequence_instance o
+        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
+        ORDER BY o.context_id FOR NO KEY UPDATE));
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
+-- The first step of the general path: what is known about a delivery, and whether it is valid. It locks no instance.
+-- All functions expect the declarations to be locked. delivery.sql explains their common parameters.
+
+-- Finds the record that a consumer already has of a message.
+--
+--     has_payload   whether the delivery brings one. If so, a failure that inbox_fail() has stored without a payload
+--                   is not found, because the resend must take its place
+--     stored        the id of the record, or NULL
+--     claim_name    the name under which it was found
+--     is_dead       whether it is a dead letter
+--     yields        whether a valid delivery replaces it. That is so for a dead letter that was invalid, or was
+--                   rejected for its position or type, unless an operator has tried to run it since
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
+    consumer text, claim_names text[], key text, has_payload boolean,
+    OUT stored bigint, OUT claim_name text, OUT is_dead boolean, OUT yields boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type        text;
+    is_stored   boolean;
+    was_refused boolean;
+BEGIN
+    FOREACH claim_name IN ARRAY claim_names LOOP
+        IF type IS DISTINCT FROM @extschema@._inbox_type_of(claim_name) THEN     -- two names can have one type
+            type := @extschema@._inbox_type_of(claim_name);
+            is_stored := @extschema@._inbox_is_stored(type, key) IS TRUE;
+        END IF;
+        CONTINUE WHEN NOT is_stored;
         SELECT m.id, @extschema@._inbox_is_dead(m.state, m.next_attempt_at),
             m.rejected_because <> 'instance_ended' OR m.invalid IS NOT NULL AND m.forgiven_attempts = 0
-        INTO stored, is_dead, yields
+        INTO stored, is_dead, was_refused
         FROM @extschema@.sequenced_message m
-        WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = key
-          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(name)
+        WHERE m.message_type = type AND m.idempotence_id = key
+          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(claim_name)
           AND consumer = coalesce(
               (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
-          AND NOT (has_payload AND name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0
-              AND m.payload IS NULL AND NOT m.is_tombstone);
+          AND NOT (has_payload AND claim_name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0
+              AND NOT @extschema@._inbox_has_payload(m.payload, m.is_tombstone));
         EXIT WHEN FOUND;
     END LOOP;
-    yields := (yields AND is_dead AND has_payload AND name IN (claim_names[1], consumer)
+    yields := (was_refused AND is_dead AND has_payload AND claim_name IN (claim_names[1], consumer)
         AND NOT @extschema@._inbox_is_substitute_id(key)) IS TRUE;
 END $$;
 
@@ -5918,154 +6863,182 @@ BEGIN
         FOR UPDATE SKIP LOCKED);
 END $$;
 
--- Reads all that an ordinary delivery needs in one statement, so that the other lookups only run if they can succeed.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_survey(
-    name text, type text, key text, OUT is_paused boolean, OUT has_former boolean, OUT owner text,
-    OUT is_stored boolean)
+-- Without a context, a message of a sequence with types is claimed by its id alone, so two types must not share an id.
+-- Binds the id of such a message to its type, and returns false if another type has it. Takes the gate and claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_id(
+    declared @extschema@.sequence_type, context text, label text, key text)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name),
-        EXISTS (SELECT FROM @extschema@.sequence_former_type f WHERE f.sequence_name = name),
-        (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type),
-        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
-    INTO is_paused, has_former, owner, is_stored;
+    IF context IS NULL AND label IS NOT NULL AND @extschema@._inbox_is_valid_key(declared.name, key)
+        AND NOT @extschema@._inbox_is_substitute_id(key) AND NOT @extschema@._inbox_is_untyped(declared)
+        AND @extschema@._inbox_sequence_of(label) = declared.name
+    THEN
+        RETURN @extschema@._inbox_bind_to_type(declared.name, label, key);
+    END IF;
+    RETURN true;
 END $$;
 
--- Raises an error if a delivery is invalid. Unless the caller "keeps" it: then "problem" is the message of the error,
--- and "has_key" says whether it can be stored in its context. One that was kept before is "stored", or not "is_new".
-CREATE OR REPLACE FUNCTION @extschema@._inbox_validate(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, is_declared boolean, is_bound boolean, keeps boolean, INOUT stored bigint, INOUT is_new boolean,
-    OUT problem text, OUT has_key boolean)
-LANGUAGE plpgsql AS $$
-DECLARE
-    other      text;
-    substitute text;
-BEGIN
-    has_key := false;
-    PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', message.idempotence_id);
-    PERFORM @extschema@._inbox_check_text('context', context, 1024) WHERE context IS NOT NULL;
-    SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO other
-    FROM @extschema@.sequenced_message m
-    WHERE m.message_type = message.message_type AND m.idempotence_id = message.idempotence_id
-      AND m.sequence_instance_id IS NOT NULL AND context IS NOT NULL;
-    IF other <> declared.name THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(other)),
-            'A message type belongs to one sequence at most.',
-            'Give each sequence its own type names, or declare streams without types.');
-    ELSIF NOT is_bound THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            format('messages of two types have the id "%s"', @extschema@._inbox_shorten(message.idempotence_id)),
-            'Without a context, the type is not part of the key.', 'Pass a context, or use ids that are unique.');
-    ELSIF NOT is_new AND message.position >= 1 THEN     -- only a position shows that the claim is of another message
-        PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);
-    END IF;
-    has_key := true;
-    IF is_new AND NOT is_declared THEN
-        PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
-    ELSIF is_new AND context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN
-        PERFORM @extschema@._inbox_check_position(declared.name, message.position);
-    END IF;
-    IF is_new AND (keeps OR stored IS NOT NULL) THEN
-        PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
-    END IF;
-    stored := NULL;
-EXCEPTION
-    WHEN data_exception OR undefined_object THEN
-        substitute := @extschema@._inbox_substitute_id(context, message, payload);
-        stored := coalesce(
-            stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
-        is_new := stored IS NULL AND NOT @extschema@._inbox_is_claimed(NULL, consumer, substitute);
-        IF is_new AND NOT keeps THEN
-            RAISE;
-        END IF;
-        problem := SQLERRM;
-END $$;
-
--- Looks a delivery up, and validates it unless a "stored" copy decides about it. "intent" is 'take', 'put' or 'fail',
--- and the next three arguments are from _inbox_survey(). A wrong configuration always raises an error. For the last
--- two results, see _inbox_validate(). Expects the declarations to be locked, and takes the gate of the ring.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
-    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, intent text, has_former boolean, owner text, is_stored boolean, OUT claim_names text[],
-    OUT stored bigint, OUT is_new boolean, OUT problem text, OUT has_key boolean)
+-- Returns true if a message turns out to be a duplicate before it is claimed. Otherwise, its claim still can. Raises an
+-- error for a new message without a payload. Takes the gate, and without a payload, claims.
+--
+--     is_declared   whether its sequence has its type. True without a context
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    has_payload boolean, claim_names text[], is_declared boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     key         text := message.idempotence_id;
-    is_valid    boolean := (@extschema@._inbox_is_valid_key(message.message_type, key)
-        AND @extschema@._inbox_is_valid_key(consumer, coalesce(context, consumer))) IS TRUE;
-    -- Whether it needs _inbox_validate(), and its subtransaction.
-    is_odd      boolean := is_stored OR NOT is_valid;
-    is_bound    boolean;
-    is_declared boolean;
-    result      record;
+    is_valid    boolean := @extschema@._inbox_is_valid_key(message.message_type, key) IS TRUE
+        AND (context IS NULL OR @extschema@._inbox_is_valid_key(message.message_type, context));
+    -- A duplicate must neither create an instance nor be refused for its type. A take with arrival ordering creates
+    -- none, so it goes on to the claim.
+    looks_first boolean := context IS NOT NULL
+        AND NOT (is_declared AND intent = 'take' AND declared.ordering = 'arrival');
 BEGIN
-    claim_names := CASE
-        WHEN context IS NULL AND declared.name IS NULL AND NOT has_former THEN ARRAY[consumer]
-        ELSE @extschema@._inbox_claim_names(declared, consumer, context, message.label, has_former)
-    END;
-    IF is_stored OR has_former OR @extschema@._inbox_is_substitute_id(key)
-        OR context IS NULL AND declared.name IS NOT NULL
-    THEN
-        IF @extschema@._inbox_is_substitute_id(key) THEN     -- an operator has retried it
-            claim_names := claim_names || array_remove(ARRAY[consumer], claim_names[1]);
-        ELSIF context IS NULL AND is_valid AND message.label IS NOT NULL AND NOT @extschema@._inbox_is_untyped(declared)
-        THEN
-            is_bound := @extschema@._inbox_sequence_of(message.label) IS DISTINCT FROM consumer
-                OR @extschema@._inbox_bind_to_type(consumer, message.label, key);
-        END IF;
-        IF is_bound IS NOT FALSE THEN
-            result := @extschema@._inbox_stored_copy(consumer, claim_names, key, message.is_tombstone IS NOT NULL);
-            stored := result.stored;
-            IF stored IS NOT NULL AND NOT result.yields THEN
-                IF result.is_dead AND message.is_tombstone IS NOT NULL THEN
-                    PERFORM @extschema@._inbox_note_resend(stored, payload);
-                END IF;
-                is_new := false;
-                RETURN;
-            END IF;
-        END IF;
-        is_odd := is_odd OR stored IS NOT NULL OR is_bound IS FALSE;
+    IF is_valid AND looks_first AND @extschema@._inbox_is_claimed(declared, message.message_type, key) THEN
+        RETURN true;
+    ELSIF has_payload THEN
+        RETURN false;
+    ELSIF NOT is_valid OR @extschema@._inbox_reserve_names(claim_names, key) THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
+    RETURN true;
+END $$;
 
-    is_new := true;
-    IF context IS NOT NULL THEN
-        IF declared.name IS NULL AND stored IS NULL THEN
-            PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
-        ELSIF owner IS DISTINCT FROM consumer THEN
-            is_declared := owner IS NULL AND @extschema@._inbox_is_untyped(declared)
-                OR @extschema@._inbox_check_type(consumer, message.message_type);
-        END IF;
-        -- A duplicate needs no lock. But neither does a healthy line, so there the claim can tell.
-        IF is_valid AND (intent <> 'take' OR declared.ordering <> 'arrival' OR NOT is_declared) THEN
-            is_new := NOT @extschema@._inbox_is_claimed(declared, message.message_type, key);
-            is_odd := is_odd OR NOT is_declared
-                OR @extschema@._inbox_has_positions(declared)
-                AND (is_new AND @extschema@._inbox_is_position(message.position)) IS NOT TRUE;
-        END IF;
+-- Raises an error unless the type, id and context of a delivery name one message, and no other.
+--
+--     is_bound       the result of _inbox_bind_id()
+--     is_duplicate   the result of _inbox_sort_out_duplicate()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_identity(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, is_bound boolean,
+    is_duplicate boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    key   text := message.idempotence_id;
+    owner text;
+BEGIN
+    IF @extschema@._inbox_is_valid_key(message.message_type, key) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', key);
+    ELSIF NOT @extschema@._inbox_is_valid_key(message.message_type, context) THEN
+        PERFORM @extschema@._inbox_check_text('context', context, 1024);
+    ELSIF NOT is_bound THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('messages of two types have the id "%s"', @extschema@._inbox_shorten(key)),
+            'Without a context, the type is not part of the key.', 'Pass a context, or use ids that are unique.');
     END IF;
-    IF is_new AND message.is_tombstone IS NULL THEN     -- a duplicate needs no payload
-        is_new := NOT (is_valid AND @extschema@._inbox_is_claimed_as(claim_names, key));
-        IF is_new THEN
-            PERFORM @extschema@._inbox_raise_no_payload();
-        END IF;
+    IF context IS NOT NULL AND @extschema@._inbox_is_stored(message.message_type, key) THEN
+        SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO owner
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = message.message_type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
     END IF;
-    IF is_odd OR intent = 'fail' THEN
-        result := @extschema@._inbox_validate(
-            declared, consumer, context, message, payload, is_declared, is_bound, intent = 'fail', stored, is_new);
-        stored := result.stored;
-        is_new := result.is_new;
-        problem := result.problem;
-        has_key := result.has_key;
+    IF owner <> declared.name THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(owner)),
+            'A message type belongs to one sequence at most.',
+            'Give each sequence its own type names, or declare streams without types.');
+    ELSIF is_duplicate THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
     END IF;
 END $$;
--- Claiming a delivery that delivery.sql has screened: a new message, or a stored one. All functions expect the
--- declarations to be locked.
+
+-- Raises an error unless the sequence of a new message has its type, and accepts its position.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_fit(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, is_declared boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT is_declared THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
+    ELSIF @extschema@._inbox_has_positions(declared) THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, message.position);
+    END IF;
+END $$;
+
+-- Screens a delivery. A wrong configuration always raises an error. An invalid message does so too, unless it is known
+-- already or the intent is 'fail'. Takes the gate.
+--
+--     finding   'new'            it can be admitted. Its claim may still show that it is a duplicate
+--               'duplicate'      it has a claim, and no record
+--               'stored'         its record decides what happens
+--               'invalid'        its type, position or size is wrong
+--               'unidentified'   the same for its id or context, so that it cannot be stored under them
+--     stored    the id of that record
+--     problem   the message of the error, for the last two findings
+CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], OUT finding text, OUT stored bigint, OUT problem text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_payload  boolean := @extschema@._inbox_has_payload(payload, message.is_tombstone);
+    is_bound     boolean := @extschema@._inbox_bind_id(declared, context, message.label, message.idempotence_id);
+    copy         record;
+    reuses_id    boolean := false;
+    is_declared  boolean;
+    is_duplicate boolean;
+    substitute   text;
+BEGIN
+    IF is_bound THEN     -- otherwise, a record with this id is of another message
+        copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
+        -- Without a payload, the caller can only mean the stored message.
+        reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
+            AND @extschema@._inbox_reuses_id(declared, context, message);
+        stored := CASE WHEN NOT reuses_id THEN copy.stored END;
+        IF stored IS NOT NULL AND NOT copy.yields THEN
+            IF copy.is_dead AND has_payload THEN
+                PERFORM @extschema@._inbox_note_resend(stored, payload);
+            END IF;
+            finding := 'stored';
+            RETURN;
+        END IF;
+    END IF;
+
+    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+    END IF;
+    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
+    is_duplicate := reuses_id OR @extschema@._inbox_sort_out_duplicate(
+        intent, declared, context, message, has_payload, claim_names, is_declared);
+
+    BEGIN
+        finding := 'unidentified';
+        IF reuses_id THEN
+            PERFORM @extschema@._inbox_raise_reused_id(context, message);
+        END IF;
+        PERFORM @extschema@._inbox_check_identity(declared, context, message, is_bound, is_duplicate);
+        finding := 'invalid';
+        IF NOT is_duplicate AND context IS NOT NULL THEN
+            PERFORM @extschema@._inbox_check_fit(declared, message, is_declared);
+        END IF;
+        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- a take may run a larger message
+            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
+        END IF;
+        finding := CASE WHEN is_duplicate THEN 'duplicate' ELSE 'new' END;
+    EXCEPTION
+        WHEN data_exception OR undefined_object THEN
+            -- An earlier delivery may have been kept as a dead letter, under its own id or under the substitute.
+            problem := SQLERRM;
+            substitute := @extschema@._inbox_substitute_id(context, message, payload);
+            stored := coalesce(
+                stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
+            IF stored IS NOT NULL THEN
+                finding := 'stored';
+            ELSIF @extschema@._inbox_is_claimed(NULL, consumer, substitute) THEN
+                finding := 'duplicate';
+            ELSIF intent <> 'fail' THEN
+                RAISE;
+            END IF;
+    END;
+END $$;
+-- The second step of the general path: claiming a new message, or a stored one. All functions expect the declarations
+-- to be locked. delivery.sql explains their common parameters. As in the claim store, a message without a context is
+-- claimed like that of a plain consumer, with NULL for its declaration.
 
 -- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
 -- index sees it. The probe for a stream is rolled back, so its instance need not exist.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_check_not_stored_since(claim_names text[], key text) RETURNS void
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     name text;
@@ -6084,120 +7057,204 @@ BEGIN
     END LOOP;
 END $$;
 
--- Expects the claim of a new message. Gives it back and returns false if the message has another claim, or a stored
--- copy that the caller may not "replace". "is_stored" says whether it had a record of its own type once it was claimed.
--- "home" is NULL for a message without a context.
+-- Takes the second look at a message that the caller has just claimed. Gives the claim back and returns false if the
+-- message is claimed under another name, or has a record that stays. The screening cannot rule that out:
+--
+--     1. A screens the message, and finds nothing.
+--     2. B records a failure of it, which stores it and deletes its claim, and commits.
+--     3. A gets the claim. Without the second look, it would run a dead letter, or a retry that is not due.
+--
+--     is_acceptable   whether the delivery is valid and not rejected. Only then does it replace a record that yields
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
-    home @extschema@.sequence_type, consumer text, claim_names text[], key text, is_stored boolean, replaces boolean)
+    declared @extschema@.sequence_type, consumer text, claim_names text[], key text, is_acceptable boolean)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    is_new boolean := NOT @extschema@._inbox_is_claimed_as(claim_names[2:], key);
+    is_new boolean := @extschema@._inbox_reserve_names(claim_names[2:], key);
     copy   record;
 BEGIN
-    -- The plain name of an untyped stream is the only other one that has the same type, and for which nothing waited.
-    IF is_new AND (is_stored
-        OR claim_names[2:] <> '{}' AND claim_names <> ARRAY[@extschema@._inbox_stream_name(consumer), consumer])
-    THEN
+    IF is_new THEN
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, true);
-        is_new := copy.stored IS NULL OR copy.yields AND replaces;
-        IF is_new AND copy.yields AND copy.name <> claim_names[1] THEN     -- its context was invalid
+        is_new := copy.stored IS NULL OR copy.yields AND is_acceptable;
+        -- A dead letter whose context was invalid is stored as a plain message, so no later step would replace it.
+        IF is_new AND copy.yields AND copy.claim_name <> claim_names[1] THEN
             DELETE FROM @extschema@.sequenced_message m
             WHERE m.id = copy.stored AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at);
-            is_new := FOUND;
+            is_new := FOUND;     -- otherwise, an operator has just retried it
         END IF;
     END IF;
     IF NOT is_new THEN
-        PERFORM @extschema@._inbox_forget_claim(home, @extschema@._inbox_type_of(claim_names[1]), key);
+        PERFORM @extschema@._inbox_forget_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key);
     ELSIF @extschema@._inbox_keeps_snapshot() THEN
-        PERFORM @extschema@._inbox_check_not_stored_since(claim_names[2:], key);
+        PERFORM @extschema@._inbox_probe_names(claim_names[2:], key);
     END IF;
     RETURN is_new;
 END $$;
 
--- Takes the claim of a new message without deciding on its order. "is_stored": it has a record that the caller must
--- replace.
+-- Takes and confirms the claim of a new message, without deciding on its order. Returns false for a duplicate.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
-    home @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text, replaces boolean,
-    OUT is_claimed boolean, OUT is_stored boolean)
+    declared @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text,
+    is_acceptable boolean)
+RETURNS boolean
 LANGUAGE plpgsql AS $$
-DECLARE
-    type text := @extschema@._inbox_type_of(claim_names[1]);
 BEGIN
-    is_claimed := @extschema@._inbox_insert_claim(home, type, key, instance, 'stored');
-    is_stored := is_claimed AND @extschema@._inbox_is_stored(type, key);
-    IF is_claimed AND (is_stored OR cardinality(claim_names) > 1) THEN
-        is_claimed := @extschema@._inbox_confirm_claim(home, consumer, claim_names, key, is_stored, replaces);
+    IF @extschema@._inbox_insert_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
+    THEN
+        RETURN @extschema@._inbox_confirm_claim(declared, consumer, claim_names, key, is_acceptable);
     END IF;
+    RETURN false;
 END $$;
 
--- Locks the context of a new message, takes its claim, and stores it if it has to wait. Returns the decision. If that
--- is process, "intent" says what happens: 'take' counts the message as processed, 'put' stores it as READY, and 'fail'
--- leaves it to the caller.
---
--- A put does not wait for a running handler. It stores the message as INCOMING, and the next transaction that has the
--- lock gives it its place. Only a message that "is_stored" waits, because it already has a place.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
-    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
-    claim_names text[], is_stored boolean, intent text)
+-- Does _inbox_admit_delivery() for a message without a context. Takes the claim, and locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_plain(
+    intent text, message @extschema@.sequenced_message, payload bytea, claim_names text[])
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    key      text := message.idempotence_id;
-    instance @extschema@.sequence_instance;
-    lock     record;
-    verdict  record;
+    consumer text := message.message_type;
 BEGIN
-    IF intent = 'put' AND NOT is_stored THEN
-        lock := @extschema@._inbox_try_lock_context(declared, context);
-        instance := lock.instance;
-        IF lock.is_busy THEN
-            IF NOT (@extschema@._inbox_claim_delivery(
-                declared, instance.id, declared.name, claim_names, key, false)).is_claimed
-            THEN
-                RETURN 'duplicate';
-            END IF;
-            message.sequence_instance_id := instance.id;
-            message.state := 'INCOMING';
-            PERFORM @extschema@._inbox_store_message(message, payload);
-            RETURN 'buffered';
-        END IF;
-        instance := @extschema@._inbox_open_line(declared, instance);
-    ELSIF intent <> 'take' THEN
-        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
-    END IF;
-    verdict := @extschema@._inbox_admit(
-        declared, instance, context, message.message_type, key, message.position, intent = 'take', is_stored);
-    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
-        declared, declared.name, claim_names, key, verdict.is_stored, is_stored AND verdict.decision <> 'rejected')
-    THEN
-        IF verdict.decision = 'duplicate' AND intent <> 'fail' AND @extschema@._inbox_has_positions(declared) THEN
-            PERFORM @extschema@._inbox_describe_duplicate(declared, context, message);  -- raises an error if it is none
-        END IF;
-        -- Closes an empty line.
-        PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+    IF NOT @extschema@._inbox_claim_delivery(NULL, NULL, consumer, claim_names, message.idempotence_id, true) THEN
         RETURN 'duplicate';
-    ELSIF verdict.decision = 'incoming' AND verdict.is_stored THEN     -- waiting for its line could deadlock
-        RAISE serialization_failure USING
-            MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
-    ELSIF verdict.decision = 'process' AND (intent = 'fail' OR (verdict.instance).id IS NULL AND NOT verdict.is_stored)
+    ELSIF intent = 'put' THEN
+        message.state := 'READY';
+        PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+        RETURN 'buffered';
+    ELSIF intent = 'take' THEN
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+    END IF;
+    RETURN 'process';
+END $$;
+
+-- A message cannot replace its failure without the lock of its context. Once it is claimed, it must not wait for that
+-- lock, whose holder may be waiting for the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE serialization_failure USING
+        MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
+END $$;
+
+-- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
+-- and the next transaction that has the lock gives it its place. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(
+        declared, instance, declared.name, claim_names, message.idempotence_id, true)
     THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+        RETURN 'duplicate';
+    ELSIF @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    END IF;
+    message.sequence_instance_id := instance;
+    message.state := 'INCOMING';
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+    RETURN 'buffered';
+END $$;
+
+-- The rest of _inbox_admit_delivery(), once the context is locked. Takes the claim, and locks the record.
+--
+--     instance   the locked instance. For a take, NULL means that an arrival context has no line. In all other cases,
+--                _inbox_admit() then locks the instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_to_context(
+    intent text, declared @extschema@.sequence_type, instance @extschema@.sequence_instance, context text,
+    message @extschema@.sequenced_message, payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
+    ignored bigint;     -- PERFORM would be a statement for the executor
+BEGIN
+    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
+        declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
+    THEN
+        -- A failure screens it again instead. A rejected resend is dropped for the dead letter that it already has.
+        IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
+            PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+        END IF;
+        IF intent <> 'take' THEN     -- the line that was opened for it may be empty
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+        END IF;
+        RETURN 'duplicate';
+    ELSIF verdict.decision = 'incoming' AND (verdict.message).sequence_instance_id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    ELSIF verdict.decision = 'process' AND intent = 'fail' THEN
         RETURN 'process';
     END IF;
-    lock := @extschema@._inbox_accept(
-        declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-        verdict.rejected_because, verdict.is_stored, intent = 'take');
-    RETURN replace(verdict.decision, 'incoming', 'buffered');
+    ignored := @extschema@._inbox_accept(
+        declared, verdict.instance, verdict.message, payload, verdict.decision, verdict.reason, intent = 'take');
+    RETURN CASE
+        WHEN verdict.decision = 'incoming' OR verdict.decision = 'process' AND intent = 'put' THEN 'buffered'
+        ELSE verdict.decision
+    END;
+END $$;
+
+-- Claims a new message with a context, and stores it if it has to wait or is put. Locks the instance, the claim and the
+-- record. Returns the decision:
+--
+--     'process'     a take has counted it as processed. For a failure, the caller has its claim and stores it
+--     'buffered'    it is stored, and a poll will return it
+--     'rejected'    it is stored as a dead letter
+--     'duplicate'   nothing has changed
+--
+-- A put does not wait for a running handler, unless the message has a record, and thus already a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    lock     record;
+BEGIN
+    IF intent = 'put' AND NOT may_replace THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        IF lock.is_busy THEN
+            RETURN @extschema@._inbox_put_incoming(
+                declared, (lock.instance).id, context, message, payload, claim_names);
+        END IF;
+        instance := @extschema@._inbox_open_line(declared, lock.instance);
+        IF @extschema@._inbox_was_cut_off(instance) THEN
+            -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
+            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+            instance := @extschema@._inbox_lock_instance(instance.id);
+        END IF;
+    ELSIF intent <> 'take' THEN
+        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
+    ELSIF declared.ordering = 'arrival' AND NOT may_replace THEN
+        instance := @extschema@._inbox_lock_line(declared, context);
+    END IF;
+    RETURN @extschema@._inbox_admit_to_context(
+        intent, declared, instance, context, message, payload, claim_names, may_replace);
+END $$;
+
+-- Admits a message that the screening has found to be new, with or without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_screened(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF context IS NULL THEN
+        RETURN @extschema@._inbox_admit_plain(intent, message, payload, claim_names);
+    END IF;
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, claim_names,
+        may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
 END $$;
 
 -- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
--- else its record. Also returns what _inbox_open_message() returns.
+-- else its record. The other results are those of _inbox_open_message().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
 LANGUAGE plpgsql AS $$
 DECLARE
-    opened  record := @extschema@._inbox_open_message(stored, false);
+    opened  record := @extschema@._inbox_open_message(stored, settles_all => false);
     retries bigint[];
     head    record;
 BEGIN
@@ -6210,6 +7267,7 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
+        -- A due retry may be ahead of it. Only for the message itself does this wait for another transaction.
         retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
         IF retries = ARRAY[stored] THEN
             PERFORM @extschema@._inbox_requeue_all(declared, retries);
@@ -6222,17 +7280,260 @@ BEGIN
         WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
         is_claimed := head.id IS NOT DISTINCT FROM stored;
         -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
-        IF NOT is_claimed AND message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
+        IF message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
             PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
-        -- It may have failed again while this waited for the claim.
+        -- No instance has kept the record as it was:
+        --
+        --     1. A and B both read a retry that is due.
+        --     2. B gets the claim, and A waits for it.
+        --     3. B records a failure, which makes the message a dead letter and deletes the claim, and commits.
+        --     4. A gets the claim. Without this second look, it would run the dead letter.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
         is_claimed := (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS TRUE;
         IF NOT is_claimed THEN
             PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
         END IF;
     END IF;
+END $$;
+-- The general path of inbox_take() and inbox_put(). It has all the rules, and decides every delivery correctly by
+-- itself. delivery.sql explains the parameters.
+
+-- Returns 'handed_out' if a take may run a stored message, and otherwise a decision of _inbox_admit_delivery(). Expects
+-- the declarations to be locked. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_general_path(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- While its consumer is paused, a take stores a new message, as a put does.
+    is_paused   boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
+    action      text := CASE WHEN is_paused THEN 'put' ELSE intent END;
+    claim_names text[] := @extschema@._inbox_claim_names(
+        declared, consumer, message.idempotence_id, context, message.label);
+    screened    record := @extschema@._inbox_screen(action, declared, consumer, context, message, payload, claim_names);
+    turn        record;
+BEGIN
+    IF screened.finding = 'new' THEN
+        RETURN @extschema@._inbox_admit_screened(action, declared, context, message, payload, claim_names);
+    ELSIF screened.finding = 'stored' AND action = 'take' THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed
+            AND (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL
+        THEN
+            RETURN 'handed_out';
+        END IF;
+    ELSIF screened.finding = 'stored' AND is_paused THEN     -- its lease must not expire during the pause
+        turn := @extschema@._inbox_open_message(screened.stored, settles_all => false);
+        PERFORM @extschema@._inbox_end_lease((turn.instance).id, screened.stored);
+    END IF;
+    RETURN 'duplicate';
+END $$;
+-- The ordinary path of inbox_take() and inbox_put(): a new, valid message, or the head of a line. It has no rules of
+-- its own. If a precondition fails, it returns 'undecided' and the general path does everything; the tests also run
+-- with _inbox_ordinary_path() doing only that.
+--
+-- extension/src/api/take.rs has the same preconditions. It needs a few more, because it cannot call the claim store.
+-- And it can take back a claim without a trace, whereas other transactions still wait for one that SQL has deleted.
+-- Once it has tried the claim, this path therefore never starts over: it goes on with the general path's admission.
+--
+-- All functions expect the declarations to be locked. delivery.sql explains their parameters.
+
+-- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
+-- The library calls this, too. Locks the instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
+    declared @extschema@.sequence_type, context text, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    head     bigint;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
+    RETURNING i.* INTO instance;
+    -- A retry that is due may be ahead of the first READY message.
+    SELECT CASE WHEN m.message_type = type AND m.idempotence_id = key THEN m.id END INTO head
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state = 'READY'
+      AND (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = instance.id ORDER BY r.position LIMIT 1)
+          IS NULL
+    ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1;
+    RETURN (@extschema@._inbox_hand_out(declared, instance, head, false)).id IS NOT NULL;
+END $$;
+
+-- The ordinary path of a message without a context. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_plain(
+    intent text, declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    name  text := message.message_type;
+    key   text := message.idempotence_id;
+    facts record;
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = name AND m.idempotence_id = key)
+            AS is_stored,
+        declared.name IS NOT NULL AS is_sequence,
+        EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f WHERE f.sequence_name = name) AS has_former_name
+    INTO facts;
+    IF NOT @extschema@._inbox_has_payload(payload, message.is_tombstone)
+        OR facts.is_stored
+        OR facts.is_sequence
+        OR facts.is_paused
+        OR facts.has_former_name
+    THEN
+        RETURN 'undecided';
+    ELSIF intent = 'take' THEN
+        IF NOT @extschema@._inbox_insert_claim(NULL, name, key, NULL, 'processed') THEN
+            RETURN 'duplicate';
+        ELSIF NOT @extschema@._inbox_is_stored(name, key) THEN     -- see _inbox_confirm_claim()
+            RETURN 'process';
+        END IF;
+        PERFORM @extschema@._inbox_forget_claim(NULL, name, key);
+    END IF;
+    RETURN @extschema@._inbox_admit_plain(intent, message, payload, ARRAY[name]);
+END $$;
+
+-- Takes a new message of an arrival context that has no line. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_arrival(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
+    is_untyped boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    facts record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
+        RETURN 'duplicate';
+    END IF;
+    -- The second look: see _inbox_arrival_claim() and _inbox_confirm_claim().
+    SELECT (SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+            WHERE l.name = declared.name AND l.context_id = context) IS TRUE AS has_line,
+        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
+            AS is_stored
+    INTO facts;
+    IF NOT facts.has_line AND NOT facts.is_stored THEN
+        RETURN 'process';
+    END IF;
+    PERFORM @extschema@._inbox_forget_claim(declared, type, key);
+    RETURN @extschema@._inbox_admit_to_context(
+        'take', declared, NULL, context, message, payload,
+        @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
+END $$;
+
+-- Takes a new message that has the next position of a stream, and moves its instance on. Locks that, then the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_position(
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, is_untyped boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    place bigint := message.position;
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
+    IF @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
+        -- The second look: the transaction that had the lock may have used the position, or stored a message.
+        UPDATE @extschema@.sequence_instance i SET next_position = place + 1
+        WHERE i.id = instance AND i.next_position = place AND i.processed_ahead = '{}'
+          AND (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance LIMIT 1) IS NULL
+          AND (SELECT true FROM @extschema@.sequenced_message m
+               WHERE m.message_type = type AND m.idempotence_id = key LIMIT 1) IS NULL;
+        IF FOUND THEN
+            RETURN 'process';
+        END IF;
+        PERFORM @extschema@._inbox_forget_claim(declared, type, key);
+    END IF;
+    RETURN @extschema@._inbox_admit_to_context(
+        'take', declared, NULL, context, message, payload,
+        @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
+END $$;
+
+-- The ordinary path of a message with a context. A new one that is put, has to wait or has release conditions is only
+-- spared the screening, which would find nothing. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type       text := message.message_type;
+    key        text := message.idempotence_id;
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    facts      record;
+BEGIN
+    SELECT coalesce(
+            (SELECT t.sequence_name = declared.name FROM @extschema@.sequence_message_type t
+             WHERE t.message_type = type),
+            is_untyped) AS is_declared,
+        EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = declared.name) AS is_paused,
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f
+            WHERE f.sequence_name = declared.name AND CASE
+                WHEN f.for_all_types THEN NOT is_untyped
+                ELSE f.message_type = message.label AND f.message_type <> type
+            END) AS has_former_name,
+        (SELECT (m.position <> message.position) IS TRUE FROM @extschema@.sequenced_message m
+         WHERE m.message_type = type AND m.idempotence_id = key ORDER BY m.sequence_instance_id IS NULL LIMIT 1)
+            AS is_stored_elsewhere,     -- at another position. NULL if it has no record
+        l.id AS instance, l.next_position, l.state IS NOT DISTINCT FROM 'OPEN' AS is_open,
+        l.is_empty IS NOT FALSE AS is_empty
+    INTO facts
+    FROM (SELECT) AS one LEFT JOIN @extschema@._inbox_line l ON l.name = declared.name AND l.context_id = context;
+
+    IF NOT facts.is_declared OR facts.is_paused OR facts.is_stored_elsewhere THEN
+        RETURN 'undecided';
+    ELSIF facts.is_stored_elsewhere IS NOT NULL THEN
+        RETURN CASE
+            WHEN intent = 'take' AND @extschema@._inbox_take_head(declared, context, type, key) THEN 'handed_out'
+            ELSE 'undecided'
+        END;
+    ELSIF facts.has_former_name
+        OR NOT @extschema@._inbox_has_payload(payload, message.is_tombstone)
+        OR @extschema@._inbox_has_positions(declared) AND @extschema@._inbox_is_position(message.position) IS NOT TRUE
+    THEN
+        RETURN 'undecided';
+    END IF;
+
+    IF intent = 'take' AND declared.ordering = 'arrival' THEN
+        IF facts.is_empty AND NOT facts.is_open THEN
+            RETURN @extschema@._inbox_ordinary_arrival(declared, context, message, payload, is_untyped);
+        END IF;
+    ELSIF message.position < facts.next_position OR @extschema@._inbox_is_claimed(declared, type, key) THEN
+        -- With a position, it may be another message that has the same id.
+        RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
+    ELSIF intent = 'take' AND message.position = facts.next_position AND facts.is_empty
+        AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+    THEN
+        RETURN @extschema@._inbox_ordinary_position(declared, facts.instance, context, message, payload, is_untyped);
+    END IF;
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, @extschema@._inbox_current_claim_names(is_untyped, context, type),
+        may_replace => false);
+END $$;
+
+-- Returns what _inbox_general_path() would return, or 'undecided'.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_path(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE
+        WHEN @extschema@._inbox_keeps_snapshot() THEN 'undecided'
+        WHEN @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE THEN 'undecided'
+        WHEN @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN 'undecided'
+        WHEN context IS NULL THEN @extschema@._inbox_ordinary_plain(intent, declared, message, payload)
+        WHEN @extschema@._inbox_is_valid_key(declared.name, context) IS NOT TRUE THEN 'undecided'
+        ELSE @extschema@._inbox_ordinary_in_order(intent, declared, context, message, payload)
+    END;
 END $$;
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
@@ -6252,75 +7553,22 @@ BEGIN
     RETURN decision;
 END $$;
 
--- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
--- _inbox_claim_in_turn() would have the same result, with twice the statements. The library calls this, too.
--- Expects the declarations to be locked. Locks the instance.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
-    declared @extschema@.sequence_type, context text, type text, key text)
-RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
-DECLARE
-    instance @extschema@.sequence_instance;
-    head     bigint;
-BEGIN
-    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
-    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
-        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
-        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
-    RETURNING i.* INTO instance;
-    SELECT CASE WHEN m.message_type = type AND m.idempotence_id = key THEN m.id END INTO head
-    FROM @extschema@.sequenced_message m
-    WHERE m.sequence_instance_id = instance.id AND m.state = 'READY'
-      AND (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = instance.id ORDER BY r.position LIMIT 1)
-          IS NULL
-    ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1;
-    RETURN head IS NOT NULL AND (@extschema@._inbox_hand_out(declared, instance, head, false)).id IS NOT NULL;
-END $$;
-
--- Takes or puts one message, as "intent" says. For a paused consumer, a take stores the message and returns false.
--- Expects the declarations to be locked. Locks the instance, the claim and the record.
+-- Takes or puts one message, and returns the result of inbox_take() or inbox_put(). delivery.sql explains the
+-- parameters. Expects the declarations to be locked. Locks the instance, the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver(
     intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-    key      text := message.idempotence_id;
-    facts    record := @extschema@._inbox_survey(consumer, message.message_type, key);
-    action   text := CASE WHEN facts.is_paused THEN 'put' ELSE intent END;
-    screened record;
-    claim    record;
-    decision text := 'duplicate';
+    decision text := @extschema@._inbox_ordinary_path(intent, declared, context, message, payload);
 BEGIN
-    IF action = 'take' AND facts.is_stored AND context IS NOT NULL
-        AND @extschema@._inbox_take_head(declared, context, message.message_type, key)
-    THEN
+    IF decision = 'undecided' THEN
+        decision := @extschema@._inbox_general_path(intent, declared, consumer, context, message, payload);
+    END IF;
+    IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
         RETURN true;
     END IF;
-    screened := @extschema@._inbox_screen(
-        declared, consumer, context, message, payload, action, facts.has_former, facts.owner, facts.is_stored);
-    IF screened.stored IS NOT NULL AND action = 'take' THEN
-        claim := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        IF claim.is_claimed THEN
-            RETURN (@extschema@._inbox_hand_out(claim.declared, claim.instance, screened.stored, false)).id IS NOT NULL;
-        END IF;
-    ELSIF screened.stored IS NOT NULL AND intent = 'take' THEN     -- its lease must not expire during the pause
-        claim := @extschema@._inbox_open_message(screened.stored, false);
-        PERFORM @extschema@._inbox_end_lease((claim.instance).id, screened.stored);
-    ELSIF screened.is_new AND context IS NOT NULL THEN
-        decision := @extschema@._inbox_admit_delivery(
-            declared, context, message, payload, screened.claim_names, facts.is_stored, action);
-    ELSIF screened.is_new THEN
-        claim := @extschema@._inbox_claim_delivery(NULL, NULL, consumer, screened.claim_names, key, facts.is_stored);
-        decision := CASE WHEN claim.is_claimed THEN 'process' ELSE 'duplicate' END;
-        IF claim.is_claimed AND action = 'put' THEN
-            message.state := 'READY';
-            PERFORM @extschema@._inbox_store_message(message, payload);
-        ELSIF claim.is_claimed AND (claim.is_stored OR @extschema@._inbox_keeps_snapshot()) THEN
-            PERFORM @extschema@._inbox_resolve_failure(consumer, key, NULL);
-        END IF;
-    END IF;
-    decision := CASE WHEN decision = 'process' AND action = 'put' THEN 'buffered' ELSE decision END;
     decision := @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
     RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
@@ -6330,18 +7578,17 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
     consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
     headers jsonb, payload_text text)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
     message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, CASE
-            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
-        END,
-        type, position, message_key, headers);
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
     RETURN @extschema@._inbox_guard_commit(
-        @extschema@._inbox_deliver('take', declared, consumer, context, message, bytes));
+        @extschema@._inbox_deliver('take', declared, consumer COLLATE "default", context, message, bytes));
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
@@ -6349,17 +7596,19 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
-    IF NOT @extschema@._inbox_has_payload(payload, payload_text) THEN
+    IF NOT @extschema@._inbox_was_payload_passed(payload, payload_text) THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    RETURN @extschema@._inbox_deliver('put', declared, consumer, context,
-        @extschema@._inbox_delivery(
-            declared, consumer, id, context, bytes IS NULL, type, position, message_key, headers), bytes);
+    message.is_tombstone := bytes IS NULL;
+    RETURN @extschema@._inbox_deliver('put', declared, consumer COLLATE "default", context, message, bytes);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
     'stores a message for workers that call inbox_poll(); false: it is a duplicate';
@@ -6384,16 +7633,20 @@ LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
         least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
--- Stores a message for a later attempt, and deletes its claim. Expects that claim, and the instance to be locked.
+-- Stores a message for a later attempt, and deletes its claim. Returns 'retry' or 'dead_letter'. Expects that claim,
+-- and the instance to be locked.
 --
---     cause          uses an attempt                                         next attempt
---     failure        yes                                                     after the backoff
---     crash          yes, and the message stays alone                        after the backoff
---     conflict       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     postponement   no                                                      after exactly "backoff"
+--     message         has the text of the failure as its last_error
+--     keeps_content   as in _inbox_store_message()
+--
+--     cause            uses an attempt                                         next attempt
+--     'failure'        yes                                                     after the backoff
+--     'crash'          yes, and the message stays alone                        after the backoff
+--     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
+--     'postponement'   no                                                      after the backoff, without jitter
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
-    home @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
-    payload bytea, cause text, error text, max_attempts integer, backoff interval)
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -6404,124 +7657,121 @@ BEGIN
     message.attempts := coalesce(known.attempts, 0) + counts::integer;
     message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
     message.leased_alone := cause = 'crash';
-    message.last_error := error;
-    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(error) END;
+    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
     message.next_attempt_at := clock_timestamp() + CASE
         WHEN counts THEN @extschema@._inbox_backoff(
             coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
         WHEN cause = 'conflict' THEN least(backoff, '100 ms') * random()
         ELSE backoff
     END;
-    PERFORM @extschema@._inbox_forget_claim(home, message.message_type, message.idempotence_id);
-    PERFORM @extschema@._inbox_write_failure(home, instance, message, payload, known);
+    PERFORM @extschema@._inbox_forget_claim(declared, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, keeps_content, known);
     RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
--- Stores an invalid message as a dead letter. With a usable key it keeps its place in its context. Otherwise it becomes
--- a plain message, which holds nothing back, if need be with a substitute id. Locks the instance, then the claim and
--- the record.
+-- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in that context.
+-- Otherwise it becomes a plain message, which holds nothing back, if need be with a substitute id. The last two
+-- parameters are results of _inbox_screen(). Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
-    payload bytea, claim_names text[], has_key boolean, problem text)
+    payload bytea, claim_names text[], finding text, problem text)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    home     @extschema@.sequence_type;
     instance @extschema@.sequence_instance;
 BEGIN
     -- It may be invalid because it is too large. pg_dump still has to be able to read it.
     PERFORM @extschema@._inbox_check_limit(
         'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
+    message.last_error := problem;
     message.invalid := jsonb_build_object(
         'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
     IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id)
         AND NOT @extschema@._inbox_is_valid_key(consumer, context)
-    THEN
+    THEN     -- only its context is wrong, and the consumer knows a message by its id alone
         message.message_type := consumer;
         claim_names := consumer || array_remove(claim_names, consumer);
-    ELSIF NOT has_key THEN
+    ELSIF finding = 'unidentified' THEN
         message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
         message.message_type := consumer;
         claim_names := ARRAY[consumer];
     ELSIF context IS NOT NULL THEN
-        home := declared;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
         message.position := CASE WHEN @extschema@._inbox_is_position(message.position) THEN message.position END;
     END IF;
-    IF (@extschema@._inbox_claim_delivery(
-        home, instance.id, consumer, claim_names, message.idempotence_id, false)).is_claimed
+    declared := CASE WHEN instance.id IS NOT NULL THEN declared END;
+    IF @extschema@._inbox_claim_delivery(declared, instance.id, consumer, claim_names, message.idempotence_id, false)
     THEN
-        RETURN @extschema@._inbox_fail_claimed(home, instance, message, payload, 'failure', problem, 1, '0');
+        RETURN @extschema@._inbox_fail_claimed(declared, instance, message, payload, false, 'failure', 1, '0');
     END IF;
     RETURN 'ignored';
 END $$;
 
--- It takes the steps of inbox_take(), with its locks, so only a message that could run now can fail. One that has to
--- wait is stored. For the last four arguments, see _inbox_fail_claimed().
-CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
-    consumer text, id text, context text, payload bytea, type text, place bigint, message_key bytea, headers jsonb,
-    payload_text text, cause text, error text, max_attempts integer, backoff interval)
+-- Does _inbox_fail_delivery() for a message that has a record, whose content stays.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_stored(
+    stored bigint, context text, message @extschema@.sequenced_message, payload bytea, cause text, max_attempts integer,
+    backoff interval)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    bytes    bytea := @extschema@._inbox_payload(payload, payload_text);
-    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
-        declared, consumer, id, context, CASE
-            WHEN @extschema@._inbox_has_payload(payload, payload_text) THEN bytes IS NULL
-        END,
-        type, place, message_key, headers);
-    facts    record := @extschema@._inbox_survey(consumer, message.message_type, id);
-    screened record := @extschema@._inbox_screen(
-        declared, consumer, context, message, bytes, 'fail', facts.has_former, facts.owner, facts.is_stored);
-    turn     record;
-    decision text;
-    stored   @extschema@.sequenced_message;
+    turn    record := @extschema@._inbox_claim_in_turn(stored, context);
+    known   @extschema@.sequenced_message := turn.message;
+    failure @extschema@.sequenced_message := @extschema@._inbox_without_content(known);
 BEGIN
-    IF screened.stored IS NOT NULL THEN
-        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
-        stored := turn.message;
-        IF NOT turn.is_claimed THEN
-            RETURN 'ignored';
-        ELSIF cause = 'postponement' AND backoff = '0' AND stored.state = 'READY' THEN
-            PERFORM @extschema@._inbox_end_lease(stored.sequence_instance_id, stored.id);
-            RETURN 'retry';
-        ELSIF stored.payload IS NULL AND NOT stored.is_tombstone THEN     -- it was stored without one
-            stored.is_tombstone := message.is_tombstone;
-        ELSE
-            stored := @extschema@._inbox_without_content(stored);
-            bytes := NULL;
-        END IF;
-        RETURN @extschema@._inbox_fail_claimed(
-            turn.declared, turn.instance, stored, bytes, cause, error, max_attempts, backoff);
-    ELSIF screened.is_new AND screened.problem IS NULL AND context IS NULL THEN
-        IF (@extschema@._inbox_claim_delivery(
-            NULL, NULL, consumer, screened.claim_names, id, facts.is_stored)).is_claimed
-        THEN
-            RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, bytes, cause, error, max_attempts, backoff);
-        END IF;
-    ELSIF screened.is_new AND screened.problem IS NULL THEN
-        decision := @extschema@._inbox_admit_delivery(
-            declared, context, message, bytes, screened.claim_names, facts.is_stored, 'fail');
-        IF decision = 'process' THEN
-            RETURN @extschema@._inbox_fail_claimed(
-                declared, @extschema@._inbox_lock_context(declared, context), message, bytes, cause, error,
-                max_attempts, backoff);
-        ELSIF decision = 'duplicate' THEN     -- if a different message has just won its id, it is invalid now
-            screened := @extschema@._inbox_screen(
-                declared, consumer, context, message, bytes, 'fail', true, facts.owner, true);
-        END IF;
+    IF NOT turn.is_claimed THEN
+        RETURN 'ignored';
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- it stays as it is
+        PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
+        RETURN 'retry';
+    ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
+        payload := NULL;
+    ELSE     -- inbox_fail() has stored it without one
+        failure.is_tombstone := message.is_tombstone;
     END IF;
-    IF screened.is_new AND screened.problem IS NOT NULL THEN
+    failure.last_error := message.last_error;
+    RETURN @extschema@._inbox_fail_claimed(
+        turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
+END $$;
+
+-- Takes the general path of inbox_take(), with its locks, so only a message that could run now can fail. One that has
+-- to wait is stored. Returns the result of inbox_record_failure(). delivery.sql and _inbox_fail_claimed() explain the
+-- parameters. Expects the declarations to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, cause text, max_attempts integer, backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    key         text := message.idempotence_id;
+    claim_names text[] := @extschema@._inbox_claim_names(declared, consumer, key, context, message.label);
+    screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    decision    text;
+BEGIN
+    IF screened.finding = 'stored' THEN
+        RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
+    ELSIF screened.finding = 'new' THEN
+        decision := @extschema@._inbox_admit_screened('fail', declared, context, message, payload, claim_names);
+    END IF;
+    IF decision = 'process' AND context IS NULL THEN
+        RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, payload, false, cause, max_attempts, backoff);
+    ELSIF decision = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(
+            declared, @extschema@._inbox_lock_context(declared, context), message, payload, false, cause, max_attempts,
+            backoff);
+    ELSIF decision = 'duplicate' AND context IS NOT NULL THEN
+        -- If a different message has just won its id, it is invalid now.
+        screened := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    END IF;
+    IF screened.finding IN ('invalid', 'unidentified') THEN
         RETURN @extschema@._inbox_keep_invalid(
-            declared, consumer, context, message, bytes, screened.claim_names, screened.has_key, screened.problem);
+            declared, consumer, context, message, payload, claim_names, screened.finding, screened.problem);
     END IF;
     -- If inbox_take() was not rolled back, 'ignored' could lose the message.
     IF @extschema@._inbox_is_guarded()
-        AND (@extschema@._inbox_stored_copy(consumer, screened.claim_names, id, true)).stored IS NULL
+        AND (@extschema@._inbox_stored_copy(consumer, claim_names, key, true)).stored IS NULL
     THEN
-        PERFORM @extschema@._inbox_raise_processed_here(id);
+        PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
     RETURN 'ignored';
 END $$;
@@ -6532,13 +7782,21 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
     headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
 RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
+    message.last_error := error;
     RETURN @extschema@._inbox_fail_delivery(
-        consumer, id, context, payload, type, position, message_key, headers, payload_text,
-        CASE WHEN sqlstate IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
-        error, max_attempts, backoff);
+        declared, consumer COLLATE "default", context, message, bytes,
+        CASE WHEN sqlstate COLLATE "default" IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
+        max_attempts, backoff);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_record_failure(
     text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
@@ -6550,17 +7808,24 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
     delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
 BEGIN
     PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
     PERFORM @extschema@._inbox_check_delay('delay', delay);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
     RETURN @extschema@._inbox_fail_delivery(
-        consumer, id, context, payload, type, position, message_key, headers, payload_text,
-        'postponement', NULL, NULL, delay);
+        declared, consumer COLLATE "default", context, message, bytes, 'postponement', NULL, delay);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
     'like inbox_record_failure(), but the message is due after exactly the delay, and uses no attempt';
--- Batches. ordering/batch.sql takes the common cases, and the functions for single messages do the rest.
+-- Batches. ordering/batch.sql takes the common cases and explains the parameters, and the functions for single messages
+-- do the rest.
 
 -- Checks that an array has one element for each id, unless it is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
@@ -6597,12 +7862,14 @@ BEGIN
     RETURN size;
 END $$;
 
--- Returns the messages that a set-based step could take: valid and small ones whose key occurs once. A plain consumer
--- has no order to keep, so the first of several copies counts, too.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_messages(
+-- Finds the valid messages of a batch. Of several with one key, only the first counts.
+--
+--     valid      their subscripts
+--     ordinary   those that a set-based step could take: small ones whose key occurs once. A plain consumer has no
+--                order to keep, so the first of several copies counts, too
+CREATE OR REPLACE FUNCTION @extschema@._inbox_valid_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
-    payloads bytea[], message_keys bytea[], headers jsonb[])
-RETURNS integer[]
+    payloads bytea[], message_keys bytea[], headers jsonb[], OUT valid integer[], OUT ordinary integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     positioned  boolean := @extschema@._inbox_has_positions(declared);
@@ -6610,24 +7877,24 @@ DECLARE
         SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type)
         WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
 BEGIN
-    RETURN ARRAY(
-        SELECT u.n
-        FROM (
-            SELECT min(n) FROM generate_subscripts(keys, 1) AS n
-            GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END
-            HAVING count(*) = 1 OR declared.name IS NULL OFFSET 0) AS u (n)
-        WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
-          AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
-          AND greatest(0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]),
-              octet_length(headers[u.n]::text)) <= 1048576
-          AND CASE
-              WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
-              ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
-                  AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
-          END);
+    SELECT coalesce(array_agg(u.n), '{}'), coalesce(array_agg(u.n) FILTER (
+        WHERE (u.copies = 1 OR declared.name IS NULL) AND greatest(
+            0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)
+        ) <= 1048576), '{}')
+    INTO valid, ordinary
+    FROM (
+        SELECT min(n), count(*) FROM generate_subscripts(keys, 1) AS n
+        GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END OFFSET 0) AS u (n, copies)
+    WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
+      AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+      AND CASE
+          WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+          ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+              AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
+      END;
 END $$;
 
--- Whether one of the messages "ns" is already stored under a different context. Such a resend can move the stored
+-- Whether one of the selected messages is already stored under a different context. Such a resend can move the stored
 -- message, which affects the other messages of both contexts. The batch must then run as single calls, in the given
 -- order.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(
@@ -6646,15 +7913,23 @@ BEGIN
 END $$;
 
 -- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
--- context, each message stands alone. "unknown" are all new messages. It runs before anything is locked, so the next
--- steps check again what they rely on.
+-- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
+-- on. The results are subscripts.
+--
+--     valid        a result of _inbox_valid_messages()
+--     ordinary     the other one
+--     unknown      the valid messages without a claim or a record, which need an instance. Those that are left to
+--                  single calls count, too: if such a call created its instance, it would lock that out of order
+--     stored       the messages of the first kind of contexts
+--     fresh        the new messages of the second kind
+--     duplicates   its other messages
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
-    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], ordinary integer[], intent text,
-    OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], valid integer[], ordinary integer[],
+    intent text, OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
     -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
-    takes_duplicates boolean := intent <> 'receive' AND @extschema@._inbox_has_positions(declared) IS NOT TRUE;
+    takes_duplicates boolean := intent <> 'receive' AND NOT @extschema@._inbox_has_positions(declared);
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
     unstored         integer[];
@@ -6676,12 +7951,12 @@ BEGIN
             WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
         FROM unnest(all_ns) AS n);
     unstored := array_positions(records, NULL);
-    IF cardinality(ordinary) < cardinality(keys) THEN
-        unstored := ARRAY(SELECT n FROM unnest(ordinary) AS n WHERE records[n] IS NULL);
+    IF cardinality(valid) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(valid) AS n WHERE records[n] IS NULL);
     END IF;
     claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
     unknown := array_positions(claimed, false);
-    IF unknown = all_ns THEN
+    IF unknown = all_ns AND cardinality(ordinary) = cardinality(keys) THEN
         fresh := all_ns;
         RETURN;
     ELSIF @extschema@._inbox_any_changes_context(
@@ -6691,6 +7966,7 @@ BEGIN
     END IF;
     FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
         records[i] := NULL;
+        claimed[i] := NULL;
     END LOOP;
     SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
         array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
@@ -6702,38 +7978,98 @@ BEGIN
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
--- Takes the common cases of a batch. "intent" is 'take', 'put' or 'receive'. The result of a message that is left is
--- NULL. Expects the declarations to be locked. Locks the instances, then the claims.
+-- Locks the instances of a batch of a sequence. At READ COMMITTED, a take spares the contexts for which it only has
+-- duplicates, or new messages that it can store as INCOMING.
+--
+--     unknown, duplicates   as in _inbox_classify_batch()
+--     fresh                 the same. Afterwards, it lacks the messages to store as INCOMING
+--     behind                those messages
+--     instances             for each message, its locked instance
+--     lines                 for each of the messages behind, its instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(
+    declared @extschema@.sequence_type, intent text, types text[], keys text[], contexts text[], positions bigint[],
+    unknown integer[], duplicates integer[], INOUT fresh integer[], OUT behind integer[], OUT instances bigint[],
+    OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    may_spare boolean := intent = 'take' AND NOT @extschema@._inbox_keeps_snapshot();
+    split     record;
+BEGIN
+    IF intent = 'put' THEN
+        instances := @extschema@._inbox_try_lock_batch(declared, contexts, unknown);
+        RETURN;
+    ELSIF unknown <> '{}' THEN
+        lines := @extschema@._inbox_find_instances(declared.name, contexts);
+    END IF;
+    IF may_spare AND array_remove(lines, NULL) <> '{}' THEN
+        split := @extschema@._inbox_find_behind_lines(declared, lines, types, keys, positions, fresh);
+        fresh := split.ns;
+        behind := split.behind;
+    END IF;
+    instances := @extschema@._inbox_lock_batch(
+        declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
+END $$;
+
+-- Counts a decision for the selected messages, and returns the results with false for each of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
+    declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    i integer;
+BEGIN
+    PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], decision, count(*))
+    FROM unnest(ns) AS n GROUP BY types[n];
+    FOREACH i IN ARRAY ns LOOP
+        results[i] := false;
+    END LOOP;
+    RETURN results;
+END $$;
+
+-- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
+--
+--     intent      'take', 'put' or 'receive'
+--     results     for each message, what the public function returns. NULL marks one that is left
+--     instances   for each message, its locked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
     positions bigint[], labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
     OUT instances bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    ordinary integer[];
-    kinds    record;
-    plan     record;
-    i        integer;
+    checked record;
+    kinds   record;
+    locked  record;
+    behind  integer[];
+    plan    record;
+    i       integer;
 BEGIN
     results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
     IF @extschema@._inbox_is_recording(declared) THEN
         RETURN;
     END IF;
-    ordinary := @extschema@._inbox_ordinary_messages(
+    checked := @extschema@._inbox_valid_messages(
         declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
-    kinds := @extschema@._inbox_classify_batch(declared, types, keys, contexts, ordinary, intent);
-    instances := CASE
-        WHEN declared.name IS NULL THEN NULL
-        WHEN intent = 'put' THEN @extschema@._inbox_try_lock_batch(declared, contexts, kinds.unknown)
-        ELSE @extschema@._inbox_lock_batch(declared, contexts, kinds.unknown)
-    END;
+    kinds := @extschema@._inbox_classify_batch(
+        declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
+    IF payloads IS NULL AND intent <> 'receive' THEN     -- a single call raises the error
+        kinds.fresh := NULL;
+    END IF;
+    IF declared.name IS NOT NULL THEN
+        locked := @extschema@._inbox_lock_contexts(
+            declared, intent, types, keys, contexts, positions, kinds.unknown, kinds.duplicates, kinds.fresh);
+        instances := locked.instances;
+        kinds.fresh := locked.fresh;
+        behind := locked.behind;
+    END IF;
     IF @extschema@._inbox_keeps_snapshot() THEN
         RETURN;
     END IF;
 
-    IF kinds.fresh IS NOT NULL AND (payloads IS NOT NULL OR intent = 'receive') THEN
+    IF kinds.fresh IS NOT NULL THEN
         plan := @extschema@._inbox_plan_batch(
-            declared, instances, types, positions, kinds.fresh, intent <> 'put', intent <> 'receive');
+            declared, instances, types, positions, kinds.fresh, will_process => intent <> 'put',
+            may_store => intent <> 'receive', are_incoming => false);
         IF plan.ns IS NOT NULL
             AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states)
         THEN
@@ -6751,15 +8087,20 @@ BEGIN
             END LOOP;
         END IF;
     END IF;
+    IF behind IS NOT NULL THEN
+        IF @extschema@._inbox_store_incoming(
+            declared, aliases, types, keys, contexts, locked.lines, positions, labels, payloads, message_keys, headers,
+            behind)
+        THEN
+            results := @extschema@._inbox_decline_all(declared, types, behind, 'buffered', results);
+        END IF;
+    END IF;
     IF kinds.duplicates IS NOT NULL THEN
-        PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], 'duplicate', count(*))
-        FROM unnest(kinds.duplicates) AS n GROUP BY types[n];
-        FOREACH i IN ARRAY kinds.duplicates LOOP
-            results[i] := false;
-        END LOOP;
+        results := @extschema@._inbox_decline_all(declared, types, kinds.duplicates, 'duplicate', results);
     END IF;
     IF kinds.stored IS NOT NULL AND intent = 'take' THEN
-        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, kinds.stored) LOOP
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, positions, kinds.stored)
+        LOOP
             results[i] := true;
         END LOOP;
     END IF;
@@ -6788,20 +8129,21 @@ END $$;
 
 -- Locks the declarations, then the instances sorted by context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
-    intent text, consumer text, ids text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    intent text, consumer text, keys text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])
 RETURNS boolean[]
 LANGUAGE plpgsql AS $$
 DECLARE
     size       integer := @extschema@._inbox_check_batch(
-        ids, contexts, labels, positions, payloads, message_keys, headers);
+        keys, contexts, labels, positions, payloads, message_keys, headers);
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
     is_untyped boolean := @extschema@._inbox_is_untyped(declared);
-    types      text[] := ARRAY(SELECT @extschema@._inbox_key_type(is_untyped, consumer, contexts[n], labels[n])
+    types      text[] := ARRAY(SELECT @extschema@._inbox_message_type(is_untyped, consumer, contexts[n], labels[n])
         FROM generate_series(1, size) AS n);
-    facts      record := @extschema@._inbox_survey(consumer, NULL, NULL);
+    is_paused  boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
     aliases    text[];
     results    boolean[];
+    message    @extschema@.sequenced_message;
     i          integer;
 BEGIN
     IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
@@ -6813,19 +8155,20 @@ BEGIN
     -- Any context will do, if the consumer has contexts.
     aliases := ARRAY(
         SELECT DISTINCT unnest(
-            (@extschema@._inbox_claim_names(declared, consumer, declared.name, l.label, facts.has_former))[2:])
+            (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])
         FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
-    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, ids, contexts);
+    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, keys, contexts);
     results := (@extschema@._inbox_run_batch(
-        declared, CASE WHEN facts.is_paused THEN 'put' ELSE intent END, aliases, types, ids, contexts, positions,
+        declared, CASE WHEN is_paused THEN 'put' ELSE intent END, aliases, types, keys, contexts, positions,
         labels, payloads, message_keys, headers)).results;
-    IF facts.is_paused AND intent = 'take' THEN
+    IF is_paused THEN
         results := array_replace(results, true, false);
     END IF;
-    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, ids, contexts) LOOP
-        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], @extschema@._inbox_delivery(
-            declared, consumer, ids[i], contexts[i], CASE WHEN payloads IS NOT NULL THEN payloads[i] IS NULL END,
-            labels[i], positions[i], message_keys[i], headers[i]), payloads[i]);
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, keys, contexts) LOOP
+        message := @extschema@._inbox_delivery(
+            declared, consumer, keys[i], contexts[i], labels[i], positions[i], message_keys[i], headers[i]);
+        message.is_tombstone := payloads IS NOT NULL AND payloads[i] IS NULL;
+        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], message, payloads[i]);
     END LOOP;
     PERFORM @extschema@._inbox_end_waits();
     RETURN results;
@@ -6836,10 +8179,12 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
     positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
     payload_texts text[] DEFAULT NULL)
 RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     results boolean[] := @extschema@._inbox_deliver_batch(
-        'take', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+        'take', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
 BEGIN
     PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
     RETURN results;
@@ -6852,27 +8197,38 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
     positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
     payload_texts text[] DEFAULT NULL)
 RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN @extschema@._inbox_deliver_batch(
-        'put', consumer, ids, contexts, payloads, types, positions, message_keys, headers, payload_texts);
+        'put', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
     'does inbox_put() for many messages; returns one value for each id, in the same order';
--- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
--- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
--- locked, and skip what another transaction has locked, so they never find a message whose handler is running.
+-- Finds and locks the messages that a poll can return. All functions expect the declarations to be locked, and skip
+-- what another transaction has locked, so they never find a message whose handler is running.
 
--- Returns the heads, retries and plain messages in these queues that have been due the longest.
+-- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
+--
+--     types          the names under which the consumer's lines are queued
+--     contexts       if not NULL, it only looks at these contexts
+--     plain_queues   the queues of _inbox_due in which it looks for plain messages
+--     line_queues    the same for messages with a context
+--     since          the due time at which the search starts. Afterwards, that of the first message, for the next
+--                    search. While a snapshot is held, the index has entries of all messages that were processed, and
+--                    a poll should pass them only once
+--     messages       the ids of their records, the oldest first
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
-    consumer text, types text[], contexts text[], queues text[], at_most bigint)
-RETURNS bigint[]
+    consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
+    INOUT since timestamptz, OUT messages bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
     now timestamptz := clock_timestamp();
 BEGIN
     IF contexts IS NOT NULL THEN
-        RETURN ARRAY(
+        -- The candidates of each context are its head and its first due retry.
+        messages := ARRAY(
             SELECT d.id
             FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
             CROSS JOIN LATERAL (
@@ -6881,111 +8237,222 @@ BEGIN
             CROSS JOIN LATERAL (
                 SELECT l.head AS id FROM @extschema@._inbox_line l WHERE l.id = i.id
                 UNION ALL (
-                    SELECT r.id FROM @extschema@._inbox_retries r
-                    WHERE r.instance = i.id AND (r.next_attempt_at <= now) IS TRUE
-                    ORDER BY r.position LIMIT 1)) AS m
+                    SELECT r.id FROM @extschema@._inbox_retries_by_time r
+                    WHERE r.instance = i.id AND r.next_attempt_at <= now ORDER BY r.next_attempt_at LIMIT 1)) AS m
             CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
-            WHERE (d.queue = ANY (queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            WHERE (d.queue = ANY (line_queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
             ORDER BY d.due_at, d.id LIMIT at_most);
+        RETURN;
     END IF;
-    RETURN ARRAY(
-        SELECT d.id
-        FROM unnest(types) AS t (name) CROSS JOIN unnest(queues) AS q (name)
+    -- Reads the front of each queue, and merges them. A READY message only counts if it is still the head of its line.
+    SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
+    FROM (
+        SELECT d.id, d.due_at
+        FROM (
+            SELECT consumer, true, unnest(plain_queues)
+            UNION ALL
+            SELECT t.name, false, unnest(line_queues) FROM unnest(types) AS t (name)) AS q (name, is_plain, queue)
         CROSS JOIN LATERAL (
             SELECT o.id, o.due_at FROM @extschema@._inbox_due o
-            WHERE o.message_type = t.name AND o.queue = q.name
-              AND o.due_at <= CASE q.name WHEN 'READY' THEN 'infinity' ELSE now END
-              AND CASE WHEN o.instance IS NULL THEN t.name = consumer ELSE (
+            WHERE o.queued_under = q.name AND o.is_plain = q.is_plain AND o.queue = q.queue
+              AND o.due_at BETWEEN since AND CASE q.queue WHEN 'READY' THEN 'infinity' ELSE now END
+              AND (q.is_plain OR (
                   SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
-                  WHERE l.id = o.instance)
-              END
+                  WHERE l.id = o.instance))
             ORDER BY o.due_at, o.id LIMIT at_most) AS d
-        ORDER BY d.due_at, d.id LIMIT at_most);
+        ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
--- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It requeues
--- the retries that it meets, and looks further if other transactions have the first messages.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
-    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer)
-RETURNS bigint[]
+-- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
+-- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+--
+--     1. A finds a message that is due.
+--     2. B leases it, or records a failure with a backoff, and commits.
+--     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
+--
+--     tried           the retries that this poll has met already
+--     wants_expired   whether it looks for messages whose lease has expired, or for those without one
+--     heads           the heads and plain messages that it has locked
+--     retries         the retries of lines, for which it has only locked the instance
+--     lines           the instance of each of those
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
+    due bigint[], tried bigint[], wants_expired boolean, at_most integer,
+    OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    reach   bigint := at_most;
-    now     timestamptz;
-    due     bigint[];
-    heads   bigint[];
-    retries bigint[];
-    lines   bigint[];
-    tried   bigint[] := '{}';
+    now timestamptz := clock_timestamp();
+BEGIN
+    SELECT coalesce(array_agg(h.id) FILTER (WHERE NOT h.is_retry), '{}'), array_agg(h.id) FILTER (WHERE h.is_retry),
+        array_agg(h.instance) FILTER (WHERE h.is_retry)
+    INTO heads, retries, lines
+    FROM (
+        SELECT m.* FROM unnest(due) AS d (id)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance,
+                o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+            FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+        WHERE CASE
+            WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+            WHEN m.instance IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                THEN false
+            ELSE m.is_retry OR (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                  AND (o.leased_until IS NOT NULL OR o.leased_alone) = wants_expired
+                  AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                FOR UPDATE SKIP LOCKED)
+        END
+        LIMIT at_most) AS h;
+END $$;
+
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
+-- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
+-- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
+    INOUT since timestamptz, OUT heads bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    reach         bigint := at_most;
+    requeues_left integer := greatest(at_most, 100);
+    line_queues   text[] := queues;
+    search        record;
+    locked        record;
+    requeued      bigint[];
+    tried         bigint[] := '{}';
 BEGIN
     LOOP
-        due := @extschema@._inbox_due_messages(consumer, types, contexts, queues, reach);
-        heads := NULL;
-        EXIT WHEN due = '{}';
-        now := clock_timestamp();
-        -- The instance is locked first. The lock of a head also checks its newest version.
-        SELECT array_agg(h.id) FILTER (WHERE NOT h.is_retry), array_agg(h.id) FILTER (WHERE h.is_retry),
-            array_agg(h.instance) FILTER (WHERE h.is_retry)
-        INTO heads, retries, lines
-        FROM (
-            SELECT m.* FROM unnest(due) AS d (id)
-            CROSS JOIN LATERAL (
-                SELECT o.id, o.sequence_instance_id AS instance,
-                    o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
-                FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
-            WHERE CASE
-                WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
-                WHEN m.instance IS NOT NULL AND (
-                    SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
-                    FOR NO KEY UPDATE SKIP LOCKED) IS NULL
-                    THEN false
-                ELSE m.is_retry OR (
-                    SELECT true FROM @extschema@.sequenced_message o
-                    WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
-                      AND (o.leased_until IS NOT NULL OR o.leased_alone) = ('LEASED' = ANY (queues))
-                      AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
-                    FOR UPDATE SKIP LOCKED)
-            END
-            LIMIT at_most) AS h;
-        IF retries IS NOT NULL THEN
-            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(lines));
-            tried := tried || retries;
+        search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
+        since := search.since;
+        heads := '{}';
+        EXIT WHEN search.messages = '{}';
+        locked := @extschema@._inbox_lock_due(search.messages, tried, 'LEASED' = ANY (queues), at_most);
+        heads := locked.heads;
+        IF locked.retries IS NOT NULL THEN
+            requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
+            PERFORM @extschema@._inbox_try_requeue(declared, requeued);
+            -- They have new due times, which are earlier if the clock was set back.
+            SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
+            INTO since FROM unnest(requeued) AS r (id);
+            tried := tried || locked.retries;
+            requeues_left := requeues_left - greatest(cardinality(requeued), 1);
+            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+                line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
+            END IF;
         ELSE
-            EXIT WHEN cardinality(heads) = at_most OR cardinality(due) < reach;
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(search.messages) < reach;
             reach := reach * 4;
         END IF;
     END LOOP;
-    RETURN coalesce(heads, '{}');
 END $$;
+-- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
+-- lease expires too, it has failed.
+--
+-- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
+-- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
+-- previous suspect has held them up. Thus neither side starves, however slow the handlers or long the backlog.
+--
+--     yields_since   yields_until   the suspect
+--     ------------   ------------   ---------------------------------------------------------
+--     NULL           NULL           does not yield
+--     set            NULL           will yield, because a poll has leased a suspect at that time
+--     set            set            has been yielding since a poll first came to it
+--
+-- All functions expect the declarations to be locked.
 
--- Locks a message that may have crashed its consumer, or returns none. Any message of a poll that has expired is such
--- a suspect, to be delivered alone. If that lease expires too, it has failed.
+-- Locks the oldest suspect, or returns none. On its way, it records up to 100 crashes.
+--
+--     since   when the oldest lease has expired
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
-    backoff interval)
+    backoff interval, since timestamptz)
 RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
     suspect bigint;
     message @extschema@.sequenced_message;
+    failure @extschema@.sequenced_message;
 BEGIN
-    LOOP
-        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1))[1];
-        EXIT WHEN suspect IS NULL;
+    FOR failures IN 1 .. 100 LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
-        EXIT WHEN message.leased_until IS NULL OR NOT message.leased_alone;
+        IF message.leased_until IS NULL OR NOT message.leased_alone THEN
+            RETURN suspect;
+        END IF;
+        failure := @extschema@._inbox_without_content(message);
+        failure.last_error := 'the lease expired: the consumer crashed while it handled the message, or never took it';
         PERFORM @extschema@._inbox_fail_claimed(
             CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
-            @extschema@._inbox_lock_instance(message.sequence_instance_id), @extschema@._inbox_without_content(message),
-            NULL, 'crash',
-            'the lease expired: the consumer crashed while it handled the message, or never took it',
-            max_attempts, backoff);
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), failure, NULL, true, 'crash', max_attempts,
+            backoff);
     END LOOP;
-    RETURN suspect;
+    RETURN NULL;
 END $$;
 
+-- Whether the other due messages go before a suspect.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_yielding(suspect bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = suspect AND now BETWEEN m.yields_since AND coalesce(m.yields_until, 'infinity'));
+END $$;
+
+-- Notes that a poll has returned other messages instead of a suspect. The first such poll shows for how long the
+-- previous suspect has held them up. They get as much time, up to a lease. After a fast suspect, they still get a
+-- hundredth of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be
+-- locked.
+--
+--     has_more   whether the poll was full. A short one ends the wait: under steady traffic, hardly any is empty
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_yield(suspect bigint, lease interval, has_more boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    until timestamptz;
+BEGIN
+    IF has_more THEN
+        SELECT now + least(lease, greatest(lease / 100, now - m.yields_since)) INTO until
+        FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        UPDATE @extschema@.sequenced_message m SET yields_until = until WHERE m.id = suspect AND m.yields_until IS NULL;
+    ELSE
+        UPDATE @extschema@.sequenced_message m SET yields_since = NULL, yields_until = NULL WHERE m.id = suspect;
+    END IF;
+END $$;
+
+-- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
+-- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
+--
+--     since   as in _inbox_lock_suspect()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], suspect bigint, lease interval,
+    since timestamptz)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    until    timestamptz := now + lease;
+    suspects bigint[] := suspect
+        || (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 10, since)).heads;
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET yields_since = now, yields_until = NULL,
+        leased_until = CASE m.id WHEN suspect THEN until ELSE m.leased_until END,
+        leased_alone = m.leased_alone OR m.id = suspect
+    WHERE m.id = ANY (suspects);
+END $$;
+-- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
+-- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
+-- locked.
+
 -- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
--- the waiting ones at the next positions. Expects the instances to be locked.
+-- the waiting ones that are next. Expects the instances to be locked.
+--
+--     messages    the ids of their records, run after run
+--     sizes       the bytes of each
+--     are_ready   whether each is READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -6995,6 +8462,7 @@ DECLARE
 BEGIN
     IF at_most = 0 THEN
         messages := heads;
+        are_ready := array_fill(true, ARRAY[cardinality(heads)]);
         sizes := ARRAY(
             SELECT (SELECT @extschema@._inbox_size(m.payload, m.message_key, m.headers)
                 FROM @extschema@.sequenced_message m WHERE m.id = h)
@@ -7010,6 +8478,7 @@ BEGIN
     CROSS JOIN LATERAL (
         SELECT h.id, h.size, true AS is_ready
         UNION ALL
+        -- The other READY messages, up to the first one that is leased or must be delivered alone.
         SELECT r.id, r.size, true FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 bool_or(o.leased_until > now OR o.leased_alone) OVER (
@@ -7018,13 +8487,18 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
         WHERE r.is_blocked IS NOT TRUE
         UNION ALL
+        -- The WAITING messages. Those that follow the head without a gap have its position in the column after.
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
-                o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+                o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
             FROM @extschema@.sequenced_message o
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
             LIMIT at_most) AS w
-        WHERE w.after = h.position AND (     -- a forced message releases nothing
+        -- The places of an arrival line may have gaps.
+        WHERE (w.after = h.position OR declared.ordering = 'arrival')
+          -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another
+          -- message is READY.
+          AND (
             SELECT coalesce(
                     l.next_position = h.position,
                     NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
@@ -7033,50 +8507,31 @@ BEGIN
             FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
 END $$;
 
--- Leases a suspect, or else up to this many messages with up to 16 MiB, but at least one. The first round takes few
+-- Leases up to this many messages with up to 16 MiB, but at least one, and no suspect. The first round takes few
 -- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
 -- one fills up with as many contexts as it takes. Locks their instances and heads.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
-    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
-    lease interval, max_attempts integer, backoff interval)
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
+    declared @extschema@.sequence_type, name text, types text[], contexts text[], at_most integer,
+    max_per_context integer, lease interval)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    now     timestamptz := clock_timestamp();
-    types   text[] := @extschema@._inbox_due_types(ARRAY[name]);
     longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
     wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
     leased  bigint[] := '{}';
     room    bigint := 16777216;
-    facts   record;
+    since   timestamptz := '-infinity';
+    locked  record;
     heads   bigint[];
     runs    record;
     fitting integer;
     size    bigint;
     until   timestamptz;
 BEGIN
-    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
-        (SELECT true FROM @extschema@._inbox_incoming m ORDER BY m.instance, m.arrival LIMIT 1) AS has_incoming,
-        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
-            SELECT d.due_at FROM @extschema@._inbox_due d WHERE d.message_type = t.type AND d.queue = 'LEASED'
-            ORDER BY 1 LIMIT 1
-        ) <= now) AS has_suspects
-    INTO facts;
-    IF facts.is_paused THEN
-        RETURN leased;
-    ELSIF facts.has_incoming AND declared.name IS NOT NULL THEN
-        PERFORM @extschema@._inbox_settle_some(declared, contexts, greatest(at_most, 100));
-    END IF;
-    IF facts.has_suspects THEN
-        heads := ARRAY[@extschema@._inbox_lock_suspect(declared, name, types, contexts, max_attempts, backoff)];
-        until := clock_timestamp() + lease;
-        UPDATE @extschema@.sequenced_message m SET leased_until = until, leased_alone = true WHERE m.id = heads[1];
-        IF FOUND THEN
-            RETURN heads;
-        END IF;
-    END IF;
     FOR round IN 1 .. 2 LOOP
-        heads := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted);
+        locked := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted, since);
+        since := locked.since;
+        heads := locked.heads;
         EXIT WHEN heads = '{}';
         runs := @extschema@._inbox_runs(
             declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1);
@@ -7090,11 +8545,56 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ARRAY(  -- see _inbox_run_end
             SELECT r.id FROM unnest(runs.messages[:fitting], runs.are_ready[:fitting], runs.are_ready[2:fitting])
                 AS r (id, is_ready, next_is_ready)
-            WHERE (r.is_ready OR r.next_is_ready) IS NOT FALSE));
+            WHERE r.is_ready OR coalesce(r.next_is_ready, true)));
         leased := leased || runs.messages[:fitting];
         EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
         wanted := at_most - cardinality(leased);
     END LOOP;
+    RETURN leased;
+END $$;
+
+-- Leases one suspect, or else up to this many other messages. Locks their instances and heads.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
+    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
+    lease interval, max_attempts integer, backoff interval)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    types   text[] := CASE WHEN declared.name IS NOT NULL THEN @extschema@._inbox_due_types(ARRAY[name]) END;
+    leased  bigint[] := '{}';
+    facts   record;
+    suspect bigint;
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m WHERE m.message_type = t.type
+            ORDER BY 1 LIMIT 1
+        ) IS NOT NULL) AS has_incoming,
+        (SELECT min((
+            SELECT d.due_at FROM @extschema@._inbox_due d
+            WHERE d.queued_under = q.under AND d.is_plain = q.is_plain AND d.queue = 'LEASED' AND d.due_at <= now
+            ORDER BY 1 LIMIT 1))
+         FROM (SELECT name, true UNION ALL SELECT unnest(types), false) AS q (under, is_plain)) AS expired_since
+    INTO facts;
+    IF facts.is_paused THEN
+        RETURN leased;
+    ELSIF facts.has_incoming THEN
+        PERFORM @extschema@._inbox_settle_some(declared, types, contexts, greatest(at_most, 100));
+    END IF;
+    IF facts.expired_since IS NOT NULL THEN
+        suspect := @extschema@._inbox_lock_suspect(
+            declared, name, types, contexts, max_attempts, backoff, facts.expired_since);
+    END IF;
+    IF suspect IS NULL OR @extschema@._inbox_is_yielding(suspect) THEN
+        leased := @extschema@._inbox_lease_runs(declared, name, types, contexts, at_most, max_per_context, lease);
+    END IF;
+    IF suspect IS NOT NULL AND leased = '{}' THEN
+        PERFORM @extschema@._inbox_lease_suspect(declared, name, types, contexts, suspect, lease, facts.expired_since);
+        RETURN ARRAY[suspect];
+    ELSIF suspect IS NOT NULL THEN
+        PERFORM @extschema@._inbox_note_yield(suspect, lease, has_more => cardinality(leased) = at_most);
+    END IF;
     RETURN leased;
 END $$;
 
@@ -7106,10 +8606,13 @@ RETURNS TABLE (
     id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb,
     payload_text text,
     attempts integer, alone boolean, message_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
+    consumer   text COLLATE "default" := inbox_poll.consumer;
+    contexts   text[] COLLATE "default" := inbox_poll.contexts;
     declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
-    no_type    text := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
+    no_type    text COLLATE "default" := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
     positioned boolean := @extschema@._inbox_has_positions(declared);
     leased     bigint[];
 BEGIN
@@ -7141,51 +8644,18 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_poll IS
     'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
--- Pausing a consumer. A pause takes no lock, so running handlers finish.
-
--- Locks only its own row.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    INSERT INTO @extschema@.inbox_paused_consumer VALUES (inbox_pause.consumer) ON CONFLICT DO NOTHING;
-    RETURN FOUND;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_pause IS
-    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
-
--- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-#variable_conflict use_variable
-DECLARE
-    now   timestamptz := clock_timestamp();
-    since timestamptz;
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
-    INTO since;
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-    UPDATE @extschema@.sequence_instance i
-    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
-    WHERE i.id = ANY (ARRAY(
-        SELECT o.id FROM @extschema@.sequence_instance o
-        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
-        ORDER BY o.context_id FOR NO KEY UPDATE));
-    RETURN true;
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
 -- Claiming messages, without regard to their order.
 
 -- Only if it creates the instance does it lock the declarations and the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    declared @extschema@.sequence_type;
-    instance bigint;
+    sequence_name text COLLATE "default" := inbox_sequence.sequence_name;
+    context_id    text COLLATE "default" := inbox_sequence.context_id;
+    declared      @extschema@.sequence_type;
+    instance      bigint;
 BEGIN
     PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
     SELECT i.id INTO instance
@@ -7208,7 +8678,8 @@ COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
 -- Claims a message for a plain consumer. Returns false for a duplicate. Takes the gate and the claim, and locks the
 -- record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 BEGIN
     IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
     THEN
@@ -7255,7 +8726,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 #variable_conflict use_variable
 DECLARE
     declared @extschema@.sequence_type;
@@ -7271,7 +8743,7 @@ BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     -- The type decides where the claim lives.
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
-    IF @extschema@._inbox_has_line(declared) THEN
+    IF @extschema@._inbox_uses_lines(declared) THEN
         RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
@@ -7282,7 +8754,8 @@ END $$;
 
 -- Takes the gate and the claims, and locks their records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     claimed text[];
     message text;
@@ -7315,33 +8788,23 @@ BEGIN
         ORDER BY given.place);
 END $$;
 
--- Takes the gate, and locks the claim.
-CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-BEGIN
-    PERFORM @extschema@._inbox_check_consumer(consumer);
-    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
-    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
-    IF jsonb_typeof(attributes) <> 'object' THEN
-        PERFORM @extschema@._inbox_raise_invalid(
-            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
-            'Pass for example ''{"source": "orders"}''.');
-    END IF;
-    RETURN @extschema@._inbox_annotate_claim(consumer, message_id, attributes);
-END $$;
-COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
-    'merges attributes into the claim of a plain consumer; false: there is no such claim';
-
 -- Locks the claim, then the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    consumer   text COLLATE "default" := inbox_release.consumer;
+    message_id text COLLATE "default" := inbox_release.message_id;
+    known      text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
     PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    known := (@extschema@._inbox_find_message(consumer, message_id, true)).state;
+    IF known = 'SKIPPED' THEN     -- its record may have outlived its claim
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
+    END IF;
     -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
-    IF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY'
-        OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id)
-    THEN
+    IF known = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
         RETURN false;
     -- It was put in the meantime.
     ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN
@@ -7418,13 +8881,16 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
     message_type text, idempotence_id text, context_id text, payload bytea, message_key bytea, headers jsonb,
     "position" bigint, wait boolean, OUT decision text, OUT reason text, OUT sequence_instance_id bigint,
     OUT message_id bigint, OUT released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
-    message  @extschema@.sequenced_message := @extschema@._inbox_new_message(
+    message_type   text COLLATE "default" := _inbox_receive.message_type;
+    idempotence_id text COLLATE "default" := _inbox_receive.idempotence_id;
+    context_id     text COLLATE "default" := _inbox_receive.context_id;
+    message        @extschema@.sequenced_message := @extschema@._inbox_new_message(
         message_type, idempotence_id, position, message_key, headers);
-    declared @extschema@.sequence_type;
-    verdict  record;
-    accepted record;
+    declared       @extschema@.sequence_type;
+    verdict        record;
 BEGIN
     IF wait IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
@@ -7441,29 +8907,32 @@ BEGIN
     END IF;
 
     IF NOT @extschema@._inbox_has_positions(declared) THEN
-        position := NULL;
+        message.position := NULL;
     ELSIF @extschema@._inbox_is_position(position) IS NOT TRUE THEN
         PERFORM @extschema@._inbox_check_position(declared.name, position);
     END IF;
     IF declared.ordering <> 'arrival' AND @extschema@._inbox_is_claimed(declared, message_type, idempotence_id) THEN
         decision := 'duplicate';     -- it needs no lock
     ELSE
-        verdict := @extschema@._inbox_admit(
-            declared, NULL, context_id, message_type, idempotence_id, position, true, true);
+        verdict := @extschema@._inbox_admit(declared, NULL, context_id, message, true, may_replace => true);
+        message := verdict.message;
+        -- This level knows no pause. In an instance that has ended, its messages never wait, not even for a READY one.
+        IF verdict.decision = 'buffered' AND @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            verdict.decision := 'rejected';
+            message.rejected_because := 'instance_ended';
+            verdict.reason := @extschema@._inbox_ended_reason(verdict.reason);
+        END IF;
         decision := replace(verdict.decision, 'incoming', 'buffered');
     END IF;
     IF decision = 'duplicate' THEN
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
-        message.is_tombstone := false;     -- its content replaces that of an earlier failure
-        accepted := @extschema@._inbox_accept(
-            declared, message, payload, verdict.instance, verdict.place, verdict.decision, verdict.reason,
-            verdict.rejected_because, verdict.is_stored, true);
+        message_id := @extschema@._inbox_accept(
+            declared, verdict.instance, message, payload, verdict.decision, verdict.reason, will_process => true);
         reason := verdict.reason;
         sequence_instance_id := (verdict.instance).id;
-        message_id := accepted.stored;
-        released := coalesce(accepted.released, @extschema@._inbox_stores(sequence_instance_id, 'READY'));
+        released := sequence_instance_id IS NOT NULL AND @extschema@._inbox_stores(sequence_instance_id, 'READY');
     END IF;
     decision := @extschema@._inbox_count('sequence', message_type, decision);
 END $$;
@@ -7473,14 +8942,18 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
     message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
     message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
 RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    size      integer := @extschema@._inbox_check_batch(
+    message_types   text[] COLLATE "default" := inbox_receive_batch.message_types;
+    idempotence_ids text[] COLLATE "default" := inbox_receive_batch.idempotence_ids;
+    context_ids     text[] COLLATE "default" := inbox_receive_batch.context_ids;
+    size            integer := @extschema@._inbox_check_batch(
         idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
-    results   boolean[] := array_fill(NULL::boolean, ARRAY[size]);
-    instances bigint[];
-    sequences text[];
-    rest      integer[];
+    results         boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances       bigint[];
+    sequences       text[] COLLATE "default";
+    rest            integer[];
 BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
     sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
@@ -7539,7 +9012,7 @@ END $$;
 
 -- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it. Locks the record and
 -- takes the claim, under the caller's lock timeout.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(message_id bigint) RETURNS @extschema@.sequenced_message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(stored bigint) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
     now     timestamptz := clock_timestamp();
@@ -7548,7 +9021,7 @@ BEGIN
     -- Another transaction may have dead-lettered or postponed the message since the caller found it.
     SELECT m.* INTO message
     FROM @extschema@.sequenced_message m
-    WHERE m.id = message_id AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
+    WHERE m.id = stored AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
         RETURN NULL;
@@ -7599,10 +9072,10 @@ BEGIN
     IF consumers IS NULL THEN
         types := ARRAY(
             WITH RECURSIVE type (name) AS (
-                (SELECT m.message_type FROM @extschema@._inbox_due m ORDER BY 1, m.queue LIMIT 1)
+                (SELECT m.queued_under FROM @extschema@._inbox_due m ORDER BY 1 LIMIT 1)
                 UNION ALL
-                SELECT (SELECT m.message_type FROM @extschema@._inbox_due m WHERE m.message_type > t.name
-                    ORDER BY 1, m.queue LIMIT 1)
+                SELECT (SELECT m.queued_under FROM @extschema@._inbox_due m WHERE m.queued_under > t.name
+                    ORDER BY 1 LIMIT 1)
                 FROM type t WHERE t.name IS NOT NULL)
             SELECT t.name FROM type t);
     END IF;
@@ -7610,19 +9083,22 @@ BEGIN
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
-            SELECT name, q.queue, (
-                SELECT m.due_at FROM @extschema@._inbox_due m WHERE m.message_type = name AND m.queue = q.queue
+            SELECT name, p.is_plain, q.queue, (
+                SELECT m.due_at FROM @extschema@._inbox_due m
+                WHERE m.queued_under = name AND m.is_plain = p.is_plain AND m.queue = q.queue
                 ORDER BY 1 LIMIT 1) AS due
-            FROM unnest(types) AS name CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            FROM unnest(types) AS name CROSS JOIN unnest('{true,false}'::boolean[]) AS p (is_plain)
+            CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            WHERE NOT p.is_plain OR consumers IS NULL OR name = ANY (consumers)
             ORDER BY q.queue = 'FAILED', due) AS t
         CROSS JOIN LATERAL (
             SELECT m.id, m.instance, m.state FROM @extschema@._inbox_due m
-            WHERE t.due IS NOT NULL AND m.message_type = t.name AND m.queue = t.queue
+            WHERE t.due IS NOT NULL AND m.queued_under = t.name AND m.is_plain = t.is_plain AND m.queue = t.queue
               AND m.due_at <= CASE t.queue WHEN 'FAILED' THEN now ELSE 'infinity' END
               AND (m.state <> 'FAILED' OR m.next_attempt_at <= now)
             ORDER BY m.due_at, m.id
             OFFSET 0) AS m      -- a join would lose the order
-        WHERE consumers IS NULL OR t.name = ANY (consumers) AND m.instance IS NULL
+        WHERE consumers IS NULL OR t.is_plain
             OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
     LOOP
         CONTINUE WHEN candidate.instance = ANY (seen);
@@ -7653,24 +9129,26 @@ RETURNS TABLE (
     message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,
     idempotence_id text, "position" bigint, attempts integer, payload bytea, message_key bytea, headers jsonb,
     buffered_at timestamptz, released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_column
 DECLARE
-    home    @extschema@.sequence_instance;
-    message @extschema@.sequenced_message;
+    consumers text[] COLLATE "default" := inbox_next.consumers;
+    locked    @extschema@.sequence_instance;
+    message   @extschema@.sequenced_message;
 BEGIN
     PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
     IF instance IS NULL THEN
         message := @extschema@._inbox_sweep(consumers);
-        SELECT i.* INTO home FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
     ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')
         OR @extschema@._inbox_stores(instance, 'INCOMING')
     THEN
-        home := @extschema@._inbox_lock_instance(instance);
-        IF NOT home.name = ANY (consumers) THEN
+        locked := @extschema@._inbox_lock_instance(instance);
+        IF NOT locked.name = ANY (consumers) THEN
             RETURN;
         END IF;
-        message := @extschema@._inbox_hand_out_first(home);
+        message := @extschema@._inbox_hand_out_first(locked);
     END IF;
 
     IF message.id IS NOT NULL THEN
@@ -7678,9 +9156,9 @@ BEGIN
         PERFORM set_config(
             'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
         RETURN QUERY SELECT
-            message.id, home.id, home.name, home.context_id, message.message_type, message.idempotence_id,
+            message.id, locked.id, locked.name, locked.context_id, message.message_type, message.idempotence_id,
             message.position, message.attempts, message.payload, message.message_key, message.headers,
-            message.created_at, @extschema@._inbox_stores(home.id, 'READY');
+            message.created_at, @extschema@._inbox_stores(locked.id, 'READY');
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_next IS
@@ -7726,7 +9204,7 @@ BEGIN
         message.last_error := error;
         message.errors := @extschema@._inbox_error_entry(error);
         message.next_attempt_at := clock_timestamp() + retry_after;
-        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, known);
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, true, known);
     ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
         PERFORM @extschema@._inbox_raise_processed_here(key);
     END IF;
@@ -7739,11 +9217,15 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    declared @extschema@.sequence_type;
-    instance @extschema@.sequence_instance;
+    message_type   text COLLATE "default" := inbox_fail.message_type;
+    idempotence_id text COLLATE "default" := inbox_fail.idempotence_id;
+    error          text COLLATE "default" := inbox_fail.error;
+    declared       @extschema@.sequence_type;
+    instance       @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
@@ -7765,7 +9247,7 @@ BEGIN
         SELECT i.* INTO instance FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
         declared := @extschema@._inbox_declaration(instance.name);
         PERFORM @extschema@._inbox_check_type(declared.name, message_type);
-        IF @extschema@._inbox_has_line(declared) THEN
+        IF @extschema@._inbox_uses_lines(declared) THEN
             PERFORM @extschema@._inbox_lock_old_instance(declared, instance.context_id, message_type, idempotence_id);
         END IF;
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
@@ -7782,7 +9264,8 @@ COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, b
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
     message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
 RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     opened  record := @extschema@._inbox_open_message(message_id);
     message @extschema@.sequenced_message := opened.message;
@@ -7795,7 +9278,8 @@ BEGIN
     -- Another transaction may have claimed a failed message since.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
         AND @extschema@._inbox_fail(
-            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL, error, retry_after);
+            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL,
+            error COLLATE "default", retry_after);
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
     'does the same for a message that the inbox stores; false: it is processed or skipped';
@@ -7808,12 +9292,18 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
     OUT result text, OUT sequence_instance_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    name  text := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
-    known @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
-    delay interval;
+    consumer text COLLATE "default" := inbox_fail_attempt.consumer;
+    id       text COLLATE "default" := inbox_fail_attempt.id;
+    context  text COLLATE "default" := inbox_fail_attempt.context;
+    error    text COLLATE "default" := inbox_fail_attempt.error;
+    type     text COLLATE "default" := inbox_fail_attempt.type;
+    name     text COLLATE "default" := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
+    known    @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
+    delay    interval;
 BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     result := 'ignored';
@@ -7858,7 +9348,8 @@ END $$;
 
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     now        timestamptz := clock_timestamp();
     opened     record := @extschema@._inbox_open_message(message_id);
@@ -7902,7 +9393,8 @@ END $$;
 
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     opened record := @extschema@._inbox_open_message(message_id);
 BEGIN
@@ -7916,7 +9408,8 @@ COMMENT ON FUNCTION @extschema@.inbox_force IS
 
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     now      timestamptz := clock_timestamp();
     opened   record := @extschema@._inbox_open_message(message_id);
@@ -7934,6 +9427,8 @@ BEGIN
             OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
     PERFORM @extschema@._inbox_mark_processed(
         opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
+    PERFORM @extschema@._inbox_mark_skipped(
+        message.message_type, message.idempotence_id, message.sequence_instance_id IS NULL);
     -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
     IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
         UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
@@ -7955,7 +9450,8 @@ COMMENT ON FUNCTION @extschema@.inbox_skip IS
 
 -- Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -7975,7 +9471,8 @@ COMMENT ON FUNCTION @extschema@.inbox_skip_gap IS
 
 -- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -7997,7 +9494,8 @@ COMMENT ON FUNCTION @extschema@.inbox_force_all IS
 
 -- Locks the instance, then the claims and the records.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
     declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
@@ -8211,14 +9709,16 @@ END $$;
 -- under them, which is slower. So they are only noted where they are needed, and end with their claims.
 -- Access: operator.
 
--- Notes what a change of a declaration leaves behind. "known" is NULL for a new sequence, which may have been a plain
--- consumer, and "declared" is NULL if it is dropped. Expects the lock of declarations.
+-- Notes what a change of a declaration leaves behind. Expects the lock of declarations.
+--
+--     known      the old declaration. NULL for a new sequence, which may have been a plain consumer
+--     declared   the new one. NULL if the sequence is dropped
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(
     sequence text, known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    has_no_types boolean := @extschema@._inbox_is_untyped(declared) IS TRUE;
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared);
     gets_types   boolean := NOT has_no_types AND CASE
         WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
         WHEN @extschema@._inbox_has_claims(sequence, true) THEN true
@@ -8255,7 +9755,8 @@ BEGIN
 END $$;
 
 -- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed, so the
--- retention begins when housekeeping finds none. Takes the lock that keeps declarations as they are.
+-- retention begins when housekeeping finds none from before the declaration changed. Later ones must not count: the
+-- name can stay in use for ever, for example by a plain consumer. Takes the lock that keeps declarations as they are.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_types() RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -8268,12 +9769,14 @@ BEGIN
     FOR former IN SELECT f.* FROM @extschema@.sequence_former_type f ORDER BY f.sequence_name, f.message_type LOOP
         declared := @extschema@._inbox_declaration(former.sequence_name);
         is_former := CASE
-            WHEN former.for_all_types THEN @extschema@._inbox_is_untyped(declared) IS NOT TRUE
+            WHEN former.for_all_types THEN NOT @extschema@._inbox_is_untyped(declared)
             ELSE @extschema@._inbox_sequence_of(former.message_type) IS NULL
         END;
         ended_at := CASE
             WHEN is_former AND EXISTS (SELECT FROM @extschema@.sequenced_message m
-                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED') THEN 'infinity'
+                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED'
+                  AND (former.for_all_types OR m.sequence_instance_id IS NOT NULL)
+                  AND m.created_at <= declared.declared_at AND m.created_at <= former.noted_at) THEN 'infinity'
             ELSE least(former.noted_at, clock_timestamp())
         END;
         IF ended_at <> former.noted_at THEN
@@ -8283,11 +9786,17 @@ BEGIN
             @extschema@._inbox_read_setting('claim_retention')::interval, former.retention,
             @extschema@._inbox_stream_retention(declared.ordering, declared.required_types, declared.retention))
         THEN
-            -- The claims of a sequence that ends last as long as their instances.
-            CONTINUE WHEN is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
-                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type);
-            DELETE FROM @extschema@.sequence_former_type f
-            WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            -- The claims of a sequence that ends last as long as their instances, but need nothing from the ring.
+            IF is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type)
+            THEN
+                UPDATE @extschema@.sequence_former_type f SET retention = NULL
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type
+                  AND f.retention IS NOT NULL;
+            ELSE
+                DELETE FROM @extschema@.sequence_former_type f
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            END IF;
         END IF;
     END LOOP;
 END $$;
@@ -8454,14 +9963,18 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     ordering text DEFAULT 'conditions', on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL,
     expiry_grace interval DEFAULT '0')
 RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
 DECLARE
-    known    @extschema@.sequence_type;
-    declared @extschema@.sequence_type;
-    types    @extschema@.sequence_message_type[];
-    streamed text[];
-    instance @extschema@.sequence_instance;
+    sequence_name text COLLATE "default" := inbox_declare_sequence.sequence_name;
+    ordering      text COLLATE "default" := inbox_declare_sequence.ordering;
+    on_failure    text COLLATE "default" := inbox_declare_sequence.on_failure;
+    known         @extschema@.sequence_type;
+    declared      @extschema@.sequence_type;
+    types         @extschema@.sequence_message_type[];
+    streamed      text[] COLLATE "default";
+    instance      @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
         sequence_name, retention, messages, ordering, on_failure, expiry_grace);
@@ -8517,8 +10030,11 @@ COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
 
 -- Takes the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 #variable_conflict use_variable
+DECLARE
+    sequence_name text COLLATE "default" := inbox_drop_sequence.sequence_name;
 BEGIN
     PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
     PERFORM @extschema@._inbox_require_read_committed();
@@ -8526,7 +10042,7 @@ BEGIN
     IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
         RAISE dependent_objects_still_exist USING
             MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
-            HINT = 'Wait until housekeeping has removed them, or delete them from sequence_instance.';
+            HINT = 'Those of a stream never expire. docs/retention.md says how to retire a consumer.';
     END IF;
 
     PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
@@ -8551,7 +10067,8 @@ LANGUAGE sql AS $$
 -- Other joins than nested loops would read all instances or all claims.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
 RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     failures   integer;
     holders    text[];
@@ -8612,7 +10129,8 @@ COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
 
 -- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     IF (time_limit >= '0') IS NOT TRUE THEN
         PERFORM @extschema@._inbox_raise_invalid(
@@ -8637,6 +10155,163 @@ BEGIN
 END $$;
 COMMENT ON PROCEDURE @extschema@.inbox_run_housekeeping IS
     'calls inbox_housekeeping() and commits, until nothing is left to do or the time limit is reached';
+-- The filter of sealed claims.
+-- Access: operator.
+
+-- The filter of sealed claims. Most messages are new, so the library would search the indexes of both sealed tables for
+-- nothing. The filter has a short hash of each claim: if that of a message is missing, neither table has its claim. If
+-- there is no filter since the last rotation, the library searches the indexes.
+--
+-- The filter is no data: it is not dumped or replicated, and a crash empties it. Claims do not wait for its lock.
+CREATE UNLOGGED TABLE IF NOT EXISTS @extschema@._inbox_filter (page bytea NOT NULL) WITH (
+    fillfactor = 10, autovacuum_enabled = off);
+ALTER TABLE @extschema@._inbox_filter ALTER page SET STORAGE PLAIN;
+COMMENT ON COLUMN @extschema@._inbox_filter.page IS
+    'time of the last rotation, number of pages, number of this page, and sorted hashes of 4 bytes';
+
+-- Makes the filter after a rotation. Returns false if there is nothing to do, or if another transaction is in the way.
+-- The library finds a page by its number, so each page has a block of its own.
+-- Takes the gate, and the exclusive lock of _inbox_filter.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
+LANGUAGE plpgsql SET lock_timeout TO '100ms'
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    ring   @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    sealed regclass[] := ARRAY['@extschema@.inbox_claim_' || (ring.generation + 1) % 3,
+        '@extschema@.inbox_claim_' || (ring.generation + 2) % 3];
+BEGIN
+    IF isfinite(ring.sealed_at) IS NOT TRUE     -- there was no rotation
+        -- One row is from a dump, which may not be restored completely.
+        OR (SELECT count(*) FROM @extschema@.inbox_claim_ring) > 1
+        OR EXISTS (SELECT FROM @extschema@._inbox_filter f
+            WHERE substring(f.page FOR 8) = timestamptz_send(ring.sealed_at))
+        -- Larger tables take too long.
+        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND least(
+            512 * 1048576, @extschema@._inbox_statement_timeout() * 4096)
+                -- A table gets a new file when it is emptied. While it has its first one, a dump may be filling it.
+                OR bool_or(pg_relation_size(s.id) > 0 AND pg_relation_filenode(s.id) = s.id)
+                    FROM unnest(sealed) AS s (id))
+        OR @extschema@._inbox_enter_ring() <> ring.generation
+        -- Only dead rows.
+        OR NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3))
+    THEN
+        RETURN false;
+    END IF;
+    TRUNCATE @extschema@._inbox_filter;
+    INSERT INTO @extschema@._inbox_filter (page)
+    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page)
+        || string_agg(DISTINCT h.hash, '' ORDER BY h.hash)
+    FROM (
+        SELECT c.pages, ((c.hash >> 32 & 4294967295) * c.pages >> 32)::integer AS page,
+            substring(int8send(c.hash) FROM 5) AS hash
+        FROM (
+            SELECT hashtextextended(p.message_id, hashtextextended(p.consumer, 0)) AS hash,
+                (count(*) OVER () / 1700 + 1)::integer AS pages
+            FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3)) AS c) AS h
+    GROUP BY h.pages, h.page ORDER BY h.page;
+    RETURN true;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+-- Functions of the compiled library. uncompiled.sql has the same functions in SQL.
+--
+-- The number at the end of a symbol stands for the contract between this script and the library. A change of an
+-- argument, of a result, of an SQL function that the library calls, or of the tables that it reads needs a new number:
+--
+--   * A newer library keeps the old symbols. So it works with an older script until somebody runs ALTER EXTENSION ...
+--     UPDATE.
+--   * After that, older connections still have the old library. It lacks the new symbols, so they get an error. With
+--     the old symbols, they would follow the old rules: 0.3.0 would claim a message again whose claim is packed.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_sequenced_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_5_wrapper';
+
+-- The library receives a message that arrives in order. In all other cases, it calls _inbox_receive().
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_6_wrapper';
+
+-- The library takes a new message that may run now, and passes a stored one to _inbox_take_head(). In all other cases,
+-- it calls _inbox_take_message().
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
+
+-- Makes COMMIT fail until inbox_done(), if its argument says that a message was taken. Returns that argument.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_guard_commit_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_done_6_wrapper';
+
+-- Returns NULL unless the bytes are text in UTF-8. SQL needs a subtransaction to find that out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'inbox_as_text_6_wrapper';
+
+-- Does _inbox_find_in_ring(). NULL: SQL must do it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_find_5_wrapper';
+
+-- The next functions look something up in an index.
+
+-- Whether a message may be stored. Does not distinguish a message type and a plain consumer of the same name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_is_stored_3_wrapper';
+
+-- Whether an instance stores a message in this state, or in any. The instance of a plain consumer is NULL and stores
+-- none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stores(instance bigint, message_state text DEFAULT NULL) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_stores_3_wrapper';
+
+-- Of the given message types, returns those that have a processed message in an instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_processed_types_3_wrapper';
+
+-- False: an instance is certainly not complete. Otherwise, _inbox_is_complete() decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_may_be_complete_3_wrapper';
+
+-- Returns the value of the parameter sequential_inbox.NAME, or NULL if it is not set.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
+LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'inbox_parameter_4_wrapper';
+
+-- Counts an event n times in inbox_stat, and returns it. The decisions of inbox_receive() are such events, and the
+-- results of inbox_claim() are claimed and claim_duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text, n bigint DEFAULT 1) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_6_wrapper';
+
+-- Counts in inbox_stat the messages of a batch that will wait for another transaction. Their wait lasts until
+-- _inbox_end_waits(), or until an error. Expects the lock of the declarations, and takes the gate of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
+    intent text, sequence text, types text[], keys text[], contexts text[])
+RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_begin_waits_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_waits() RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_end_waits_6_wrapper';
+-- The library can only read UTF-8. Other databases get the SQL twins of its functions.
+DO $uncompiled$ BEGIN IF getdatabaseencoding() <> 'UTF8' THEN
 -- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in
 -- UTF-8.
 
@@ -8715,7 +10390,8 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
     OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
     FROM @extschema@._inbox_receive(
@@ -8756,7 +10432,8 @@ END $$;
 -- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error. It calls no
 -- function of the inbox, because a handler may have changed to a role without access.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     guard    refcursor := 'inbox_commit_guard';
     has_take boolean := current_setting('inbox.guard', true) <> '';
@@ -8787,7 +10464,8 @@ END $$;
 
 -- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 DECLARE
     old_timeout text;
     is_claimed  boolean;
@@ -8811,12 +10489,13 @@ LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
 CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
     message_type text, idempotence_id text, sequence_instance_id bigint)
 RETURNS text
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
 BEGIN
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
     END IF;
-    RETURN @extschema@._inbox_try_claim(message_type, idempotence_id, sequence_instance_id);
+    RETURN @extschema@._inbox_try_claim(message_type COLLATE "default", idempotence_id, sequence_instance_id);
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
@@ -8826,6 +10505,7 @@ LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN false;
+END IF; END $uncompiled$;
 -- The settings that are data: they decide what an inbox does, so a dump and a standby have them too. A parameter of the
 -- server, such as sequential_inbox.claim_retention, wins over its row.
 
@@ -8916,11 +10596,20 @@ BEGIN
 END $$;
 
 -- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. A trigger
--- cannot see an ON CONFLICT clause, which therefore never applies.
+-- cannot see an ON CONFLICT clause, which therefore never applies. Its argument has the defaults, because the inserting
+-- role may have no right to call a function.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    replaced text;
 BEGIN
-    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name;
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name RETURNING s.value INTO replaced;
+    IF replaced NOT IN (NEW.value, TG_ARGV[0]::jsonb ->> NEW.name) THEN
+        RAISE WARNING 'INSERT has changed the setting % from "%" to "%"', NEW.name, replaced, NEW.value USING
+            DETAIL = 'An INSERT into inbox_setting replaces the row, even with ON CONFLICT DO NOTHING.',
+            HINT = 'Change settings with UPDATE.';
+    END IF;
     RETURN NEW;
 END $$;
 DO $$
@@ -8933,8 +10622,10 @@ BEGIN
             DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
         END IF;
     ELSE
-        CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
-            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting();
+        EXECUTE format(
+            'CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
+                FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting(%L)',
+            (SELECT jsonb_object_agg(d.name, d.value) FROM @extschema@._inbox_default_settings() d));
         ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;  -- also for a subscription
     END IF;
 END $$;
@@ -8967,7 +10658,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
     OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
     OUT gate_failures integer, OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz,
     OUT failures integer, OUT next_run_at timestamptz)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
 BEGIN
@@ -8998,8 +10690,9 @@ SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS
     nullif(s.next_rotation_at, '-infinity') AS next_rotation_at,
     s.last_run_at, s.last_error, s.last_error_at, s.failures, s.next_run_at,
     @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
-    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures
-FROM @extschema@._inbox_read_status() AS s;
+    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures,
+    r.retention AS ring_retention, r.stream AS ring_retention_stream
+FROM @extschema@._inbox_read_status() AS s, @extschema@._inbox_longest_retention() AS r;
 COMMENT ON VIEW @extschema@.inbox_settings IS
     'One row: the settings of this session, the ring, and what housekeeping did last';
 SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status',
@@ -9012,14 +10705,16 @@ SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status
     'housekeeping_interval', 'how often the background worker starts a round, and its time limit in each database',
     'housekeeping_batch_size', 'the batch_size of the background worker',
     'housekeeping_databases', 'the databases of the background worker; NULL: all',
-    'claim_retention', 'how long a claim in the ring protects against duplicates',
-    'dead_letter_retention', 'how long a dead letter is kept',
+    'claim_retention', 'the minimum of ring_retention',
+    'ring_retention', 'how long a claim in the ring protects against duplicates',
+    'ring_retention_stream', 'the stream that asks for it, even if dropped; NULL: claim_retention does',
+    'dead_letter_retention', 'how long a dead letter or a skipped message is kept',
     'rotation_lock_timeout', 'how long a rotation may block new claims; the default grows after failed attempts',
     'notify', 'NOTIFY announces messages that are ready',
     'claim_table_size', 'the size of the current table from which older claims are packed',
     'last_housekeeping_at', 'when inbox_housekeeping() last ran, whoever called it; NULL: never',
     'rotation_failures', 'how many attempts in a row to lock the ring and its tables have failed');
--- Views of stored messages and instances, and inbox_lookup().
+-- Views of stored messages and instances.
 
 -- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
 CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
@@ -9094,7 +10789,7 @@ SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages'
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
     nullif(i.retain_until, 'infinity') AS retain_until,
-    m.waiting, m.ready, m.failed, greatest(c.processed - m.skipped, s.processed) AS processed, i.next_position,
+    m.waiting, m.ready, m.failed, greatest(c.processed, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
@@ -9108,7 +10803,6 @@ CROSS JOIN LATERAL (
         count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
         min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
         array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types,
-        count(*) FILTER (WHERE m.state = 'SKIPPED' AND i.next_position IS NOT NULL) AS skipped,
         range_agg(int8range(m.position, m.position + 1))
             FILTER (WHERE m.position < i.next_position AND m.state <> 'INCOMING' AND NOT m.rejected) AS left_behind
     FROM @extschema@.sequenced_message m
@@ -9116,7 +10810,7 @@ CROSS JOIN LATERAL (
 CROSS JOIN LATERAL (
     SELECT count(*) AS processed
     FROM @extschema@._inbox_processed c
-    WHERE c.instance = i.id) AS c
+    WHERE c.instance = i.id AND (i.next_position IS NULL OR NOT c.is_skipped)) AS c
 -- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
 CROSS JOIN LATERAL (
     SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
@@ -9147,39 +10841,145 @@ SELECT @extschema@._inbox_comment_columns('inbox_sequences', 'sequence_instance'
     'oldest_waiting_at', 'since when the oldest of them has waited',
     'expiring_soon', 'open, and three quarters of the retention are over',
     'waits_for', 'the same as blocked_on, as an array');
+-- inbox_lookup() and inbox_annotate(), which find a message by its id, and the name of its consumer or its type.
 
-CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
+-- Returns the other types under which a consumer may have claimed or stored a message: the declared ones, the former
+-- ones that no other sequence has taken over, and that of an invalid message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_other_types(consumer text, key text) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = consumer
+        UNION
+        SELECT f.message_type FROM @extschema@.sequence_former_type f
+        WHERE f.sequence_name = consumer
+          AND NOT EXISTS (SELECT FROM @extschema@.sequence_message_type t WHERE t.message_type = f.message_type)
+        UNION
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE (m.invalid ->> 'consumer') COLLATE "C" = consumer AND m.invalid IS NOT NULL
+          AND (m.idempotence_id = key) IS TRUE
+        EXCEPT SELECT consumer
+        ORDER BY 1);
+END $$;
+
+-- Returns what is known under one name: a row for a plain consumer, and one for a message type.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_look_up(type text, key text)
 RETURNS TABLE (
     kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
     attempts integer, last_error text)
-LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 2 AS $$
 #variable_conflict use_column
 BEGIN
-    PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
     RETURN QUERY
-        SELECT coalesce(c.kind, m.kind), c.claimed_at, c.attributes,
+        SELECT coalesce(c.kind, m.kind), c.claimed_at,
+            CASE WHEN c.is_skipped THEN nullif(c.attributes - 'inbox_skipped', '{}') ELSE c.attributes END,
             coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
-            coalesce(replace(m.state, 'INCOMING', 'WAITING'), CASE WHEN c.processed_at IS NULL THEN 'CLAIMED'
-                ELSE 'PROCESSED' END),
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'),
+                CASE WHEN c.is_skipped THEN 'SKIPPED' WHEN c.is_processed THEN 'PROCESSED' ELSE 'CLAIMED' END),
             m.attempts, m.last_error
         FROM (
-            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+            -- A message of a stream is processed unless it is stored.
+            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id,
+                c.has_stream_name OR c.processed_at IS NOT NULL AS is_processed,
+                c.attributes @> '{"inbox_skipped": true}' AS is_skipped
             FROM @extschema@._inbox_claim c
-            WHERE c.name = ANY (@extschema@._inbox_names_of(inbox_lookup.id1)) AND c.id2 = inbox_lookup.id2
+            WHERE c.name = ANY (@extschema@._inbox_names_of(type)) AND c.id2 = key
             UNION ALL
             SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
-                CASE p.kind WHEN 'sequence' THEN p.claimed_to END
-            FROM @extschema@._inbox_packed_claims(inbox_lookup.id1, inbox_lookup.id2) AS p) AS c
+                p.kind = 'sequence', false
+            FROM @extschema@._inbox_packed_claims(type, key) AS p) AS c
         FULL JOIN (
             SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
                 CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
             FROM @extschema@.sequenced_message m
-            WHERE m.message_type = inbox_lookup.id1 AND m.idempotence_id = inbox_lookup.id2) AS m
+            WHERE m.message_type = type AND m.idempotence_id = key) AS m
         ON m.kind = c.kind;
+END $$;
+
+-- A name can be that of a sequence and of one of its types. A message under the name itself therefore comes alone.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    id1  text COLLATE "default" := inbox_lookup.id1;
+    id2  text COLLATE "default" := inbox_lookup.id2;
+    type text COLLATE "default";
+BEGIN
+    PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
+    RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(id1, id2) AS l;
+    IF NOT FOUND THEN
+        FOREACH type IN ARRAY @extschema@._inbox_other_types(id1, id2) LOOP
+            RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(type, id2) AS l WHERE l.kind = 'sequence';
+        END LOOP;
+    END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
+
+-- Returns the type of the sequenced message that an annotation is meant for, or NULL. Messages of several types can
+-- have the id. A handler then means the one that its transaction has claimed. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotated_type(consumer text, key text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    types    text[] := @extschema@._inbox_other_types(consumer, key);
+    declared @extschema@.sequence_type;
+    own      text[];
+BEGIN
+    IF types = '{}' THEN
+        RETURN consumer;
+    END IF;
+    types := ARRAY(
+        SELECT t.type FROM unnest(consumer || types) AS t (type), @extschema@._inbox_look_up(t.type, key) AS l
+        WHERE l.kind = 'sequence' AND l.claimed_at IS NOT NULL);
+    IF cardinality(types) <= 1 THEN
+        RETURN types[1];
+    END IF;
+    declared := @extschema@._inbox_consumer_declaration(consumer);
+    own := ARRAY(
+        SELECT t.type FROM unnest(types) AS t (type)
+        WHERE @extschema@._inbox_is_own_claim(
+            declared, t.type, key, @extschema@._inbox_claiming_instance(t.type, key)));
+    IF cardinality(own) = 1 THEN
+        RETURN own[1];
+    ELSIF consumer = ANY (types) THEN
+        RETURN consumer;
+    END IF;
+    RAISE WARNING USING
+        MESSAGE = format('consumer "%s" has several messages with the id "%s"',
+            @extschema@._inbox_shorten(consumer), @extschema@._inbox_shorten(key)),
+        DETAIL = 'None of them was annotated.', HINT = 'Pass the message type instead of the consumer.';
+    RETURN NULL;
+END $$;
+
+-- Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    consumer   text COLLATE "default" := inbox_annotate.consumer;
+    message_id text COLLATE "default" := inbox_annotate.message_id;
+    type       text COLLATE "default";
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
+    IF jsonb_typeof(attributes) <> 'object' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
+            'Pass for example ''{"source": "orders"}''.');
+    END IF;
+    IF @extschema@._inbox_annotate_claim(consumer, message_id, true, attributes, 1048576) THEN
+        RETURN true;
+    END IF;
+    type := @extschema@._inbox_annotated_type(consumer, message_id);
+    RETURN type IS NOT NULL AND @extschema@._inbox_annotate_claim(type, message_id, false, attributes, 1048576);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
+    'merges attributes into the claim of a message; false: there is no such claim';
 -- Finds stored state that contradicts itself.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
@@ -9211,14 +11011,16 @@ BEGIN
                 WHERE (k.kind = 'consumer') = (i.id IS NULL))),
                 'failed, but claimed'),
             -- A claim in the ring can expire while its message is stored.
-            (m.state <> 'FAILED' AND c.kind IS NULL AND (
-                i.id IS NULL AND m.state = 'SKIPPED' OR NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)),
+            (m.state <> 'FAILED' AND c.kind IS NULL AND NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream),
                 m.state || ' without a claim'),
             (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
             (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
             (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
             (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
-            (m.state = 'WAITING' AND i.state <> 'OPEN', 'waits in an instance that has ended'),
+            (m.state = 'WAITING' AND i.state <> 'OPEN' AND (
+                s.ordering = 'arrival' OR i.state = 'CLOSED' AND NOT i.closed_by_operator
+                OR (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) IS NULL),
+                'waits in an instance that has ended'),
             (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL AND (m.state = 'INCOMING' OR i.id IS NULL
                 OR m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)),
                 m.state || ', but inbox_next() cannot find it')
@@ -9245,7 +11047,8 @@ END $$;
 -- Each statement has its own snapshot, because the function is volatile.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_check()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     suspects text[] := ARRAY(SELECT s::text FROM @extschema@._inbox_suspects() AS s);
 BEGIN
@@ -9259,32 +11062,218 @@ COMMENT ON FUNCTION @extschema@.inbox_check IS
 -- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
 -- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
 --
--- Each signature with a uuid in install/functions.sql becomes a wrapper of its text version, with the same arguments.
-DO $$
-DECLARE
-    overload record;
-BEGIN
-    FOR overload IN
-        SELECT f.signature, p.proname AS name, pg_get_function_result(p.oid) AS result,
-            regexp_replace(pg_get_function_arguments(p.oid),
-                '[[:<:]](' || a.uuids || ') text( DEFAULT NULL::text){0,1}', chr(92) || '1 uuid', 'g') AS arguments,
-            CASE WHEN p.proretset THEN 'STABLE ROWS ' || p.prorows END AS options,
-            format(CASE p.prorettype WHEN 'record'::regtype THEN 'BEGIN ATOMIC SELECT * FROM %s; END'
-                ELSE 'RETURN %s' END,
-                format('@extschema@.%I(%s)', p.proname, a.call)) AS body
-        FROM @extschema@._inbox_functions() f
-        JOIN pg_proc p ON p.oid = to_regprocedure('@extschema@.' || replace(f.signature, 'uuid', 'text'))
-        CROSS JOIN LATERAL (
-            SELECT string_agg(u.name, '|') FILTER (WHERE u.type ~ 'uuid') AS uuids,
-                string_agg(concat(quote_ident(u.name), CASE WHEN u.type ~ 'uuid' THEN '::text' END), ', ') AS call
-            FROM unnest(p.proargnames[:p.pronargs], string_to_array(f.signature, ',')) AS u (name, type)) AS a
-        WHERE f.audience = 'public' AND f.signature ~ 'uuid'
-    LOOP
-        EXECUTE format('CREATE OR REPLACE FUNCTION @extschema@.%I(%s) RETURNS %s LANGUAGE sql %s %s',
-            overload.name, overload.arguments, overload.result, overload.options, overload.body);
-        EXECUTE format('COMMENT ON FUNCTION @extschema@.%s IS %L', overload.signature, 'the same for a uuid');
-    END LOOP;
-END $$;
+-- Each one has the arguments and the result of its text version, which a test checks. A uuid has no default, so that a
+-- call without it is not ambiguous.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position");
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE sql STABLE ROWS 2 BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_lookup(id1, id2::text);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
+    max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id uuid) RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
 -- Comments on the functions that each edition defines in its own way.
 
 COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
@@ -9305,15 +11294,206 @@ COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint
     'for later';
 COMMENT ON FUNCTION @extschema@.inbox_done IS
     'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
--- Without the library there are no counters. The version keeps its label, so that one dashboard serves both editions.
+-- The background worker.
+-- Access: operator.
+
+INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
+
+-- Does one batch of housekeeping for the background worker. Returns whether there is more to do. In the first three
+-- rounds after the installation, does nothing: a dump may be in the middle of being restored, table by table.
+-- Takes the locks of inbox_housekeeping(), and that of the worker's status row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_work() RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    now        timestamptz := clock_timestamp();
+    pause      interval := @extschema@._inbox_read_setting('housekeeping_interval');
+    batch_size integer := @extschema@._inbox_read_setting('housekeeping_batch_size');
+    retention  text := @extschema@._inbox_read_parameter('claim_retention');
+    is_due     boolean;
+    more       boolean;
+BEGIN
+    -- "singleton" uses the index. The cost of reading the table would make Postgres compile the query, because
+    -- enable_seqscan is off.
+    SELECT now >= greatest(w.next_run_at, w.installed_at + 3 * pause) INTO is_due
+    FROM @extschema@.inbox_worker_status w WHERE w.singleton;
+    IF NOT FOUND THEN     -- all tables were truncated
+        INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
+    END IF;
+    IF is_due IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    -- The next server may not have this parameter: a standby, or the target of a dump.
+    UPDATE @extschema@.inbox_setting s SET value = retention
+    WHERE s.name = 'claim_retention' AND s.value::interval < retention::interval;
+    SELECT h.more INTO more FROM @extschema@.inbox_housekeeping(batch_size) AS h;
+    UPDATE @extschema@.inbox_worker_status w SET last_run_at = now, failures = 0, next_run_at = NULL WHERE w.singleton;
+    RETURN more;
+END $$;
+
+-- Stores an error of the background worker. The pause before the next attempt doubles with each failure, up to an hour.
+-- Takes the lock of the worker's status row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_worker_error(error text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    pause interval := @extschema@._inbox_read_setting('housekeeping_interval');
+BEGIN
+    UPDATE @extschema@.inbox_worker_status w SET
+        last_run_at = now,
+        last_error = left(error, 2000),
+        last_error_at = now,
+        failures = w.failures + 1,
+        next_run_at = now + greatest(pause, least(pause * power(2, least(w.failures, 20)), interval '1 hour'))
+    WHERE w.singleton;
+END $$;
+-- What pg_dump saves of the extension: all tables, except the filter and the status of housekeeping.
+
+-- The dump condition of a table that housekeeping truncates. Returns true, or makes the dump fail if the table was
+-- emptied after its snapshot although the dump needs the claims. Housekeeping waits for the snapshots that it can see,
+-- but not every standby reports them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_dump(claims regclass) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    has_rows   boolean;
+    claimed_to timestamptz;     -- of the claims that the snapshot has in no other table
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = claims AND c.relfilenode <> pg_relation_filenode(c.oid)) THEN
+        RETURN true;
+    END IF;
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s)', claims) INTO has_rows;     -- VACUUM FULL keeps them
+    SELECT t.claimed_to INTO claimed_to
+    FROM (
+        SELECT 'inbox_packed_' || r.id, r.claimed_to FROM @extschema@.inbox_claim_run r WHERE r.state <> 'REPLACED'
+        UNION ALL
+        SELECT 'inbox_claim_' || (r.generation + v.ahead) % 3, v.sealed_at
+        FROM (SELECT o.* FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS r
+        CROSS JOIN LATERAL (
+            VALUES (0, now()), (1, CASE WHEN r.packed_at IS NULL THEN r.oldest_sealed_at END), (2, r.sealed_at))
+            AS v (ahead, sealed_at)) AS t (name, claimed_to)
+    WHERE ('@extschema@.' || t.name)::regclass = claims;
+    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_ring_retention() THEN
+        RAISE serialization_failure USING
+            MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this dump', claims),
+            DETAIL = 'The dump would lack claims.',
+            HINT = 'Dump again. On a standby, set hot_standby_feedback = on.';
+    END IF;
+    RETURN true;
+END $$;
+
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_ring', 'WHERE generation > 0');
+DO $$
+DECLARE
+    name   text;
+    claims regclass;
+BEGIN
+    FOREACH name IN ARRAY '{inbox_setting, inbox_paused_consumer, sequence_type, sequence_message_type,
+        sequence_former_type, sequence_instance, sequence_instance_id_seq, sequential_inbox_idempotence,
+        sequenced_message, sequenced_message_id_seq, inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'::text[]
+    LOOP
+        PERFORM pg_extension_config_dump(('@extschema@.' || name)::regclass, '');
+    END LOOP;
+    FOR claims IN SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE t::text ~ '[0-9]$' LOOP
+        PERFORM pg_extension_config_dump(claims, format('WHERE @extschema@._inbox_check_dump(%L)', claims));
+    END LOOP;
+END $$;
+-- Statistics: what the functions have returned since the server started, counted in shared memory.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_counters(missing_ok boolean DEFAULT false) RETURNS TABLE (
+    kind text,
+    name text,
+    claimed bigint,
+    duplicate bigint,
+    in_flight bigint,
+    waited bigint,
+    wait_time double precision,
+    received_process bigint,
+    received_buffered bigint,
+    received_duplicate bigint,
+    received_direct bigint,
+    received_rejected bigint,
+    received_in_flight bigint,
+    released bigint,
+    retried bigint,
+    failed bigint,
+    stats_since timestamptz
+)
+    LANGUAGE c STABLE PARALLEL SAFE ROWS 100
+    AS 'MODULE_PATHNAME', 'inbox_stat_counters_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_stat_counters(boolean) IS
+    'returns the rows of inbox_stat; without shared_preload_libraries, raises an error, or returns no row with '
+    'missing_ok';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_reset(all_databases boolean DEFAULT false) RETURNS void
+    LANGUAGE c VOLATILE PARALLEL UNSAFE
+    AS 'MODULE_PATHNAME', 'inbox_stat_reset_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_stat_reset(boolean) IS
+    'sets the counters of this database, or of all databases, to zero';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_stat AS
+    SELECT * FROM @extschema@.inbox_stat_counters();
+COMMENT ON VIEW @extschema@.inbox_stat IS
+    'What the functions have returned since the server started, by consumer and message type; needs '
+    'shared_preload_libraries';
+SELECT @extschema@._inbox_comment_columns('inbox_stat', NULL,
+    'kind', 'consumer, sequence, or others: all further names of all databases',
+    'name', 'the consumer, or the message type',
+    'claimed', 'claims that were won',
+    'duplicate', 'claims of duplicates',
+    'in_flight', 'messages for which inbox_try_claim() returned in_flight',
+    'waited', 'messages that had to wait for another transaction',
+    'wait_time', 'how long they waited, in milliseconds',
+    'received_process', 'messages for which inbox_receive() returned process',
+    'received_buffered', 'messages for which inbox_receive() returned buffered',
+    'received_duplicate', 'messages for which inbox_receive() returned duplicate',
+    'received_direct', 'messages for which inbox_receive() returned direct',
+    'received_rejected', 'messages for which inbox_receive() returned rejected',
+    'received_in_flight', 'messages for which inbox_receive() returned in_flight',
+    'released', 'messages that inbox_next() handed out',
+    'retried', 'those of them that had failed before',
+    'failed', 'failures that were recorded',
+    'stats_since', 'since when this row counts');
+-- The metrics that only the library knows: its version, and its counters in shared memory.
 -- Access: monitor.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
-    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.6.0'),
-        1::double precision;
+    PERFORM @extschema@._inbox_read_parameter('preloaded');     -- loads the library, which defines its version
+    RETURN QUERY
+        SELECT 'sequential_inbox_info',
+            jsonb_build_object('extension', e.extversion, 'library', current_setting('sequential_inbox.version', true)),
+            1
+        FROM pg_extension e WHERE e.extname = 'sequential_inbox'
+        UNION ALL
+        SELECT x.metric,
+            jsonb_strip_nulls(
+                jsonb_build_object(CASE c.kind WHEN 'consumer' THEN 'consumer' ELSE 'message_type' END, c.name))
+                    || x.label,
+            x.value
+        FROM @extschema@.inbox_stat_counters(missing_ok => true) c
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_claim_answers_total', '{"answer": "claimed"}'::jsonb, c.claimed::double precision),
+            ('sequential_inbox_claim_answers_total', '{"answer": "duplicate"}', c.duplicate),
+            ('sequential_inbox_claim_answers_total', '{"answer": "in_flight"}', c.in_flight),
+            ('sequential_inbox_waits_total', '{}', c.waited),
+            ('sequential_inbox_wait_seconds_total', '{}', c.wait_time / 1000),
+            ('sequential_inbox_received_total', '{"decision": "process"}', c.received_process),
+            ('sequential_inbox_received_total', '{"decision": "buffered"}', c.received_buffered),
+            ('sequential_inbox_received_total', '{"decision": "duplicate"}', c.received_duplicate),
+            ('sequential_inbox_received_total', '{"decision": "direct"}', c.received_direct),
+            ('sequential_inbox_received_total', '{"decision": "rejected"}', c.received_rejected),
+            ('sequential_inbox_received_total', '{"decision": "in_flight"}', c.received_in_flight),
+            ('sequential_inbox_released_total', '{}', c.released),
+            ('sequential_inbox_retried_total', '{}', c.retried),
+            ('sequential_inbox_failures_total', '{}', c.failed)) x (metric, label, value)
+        -- A plain consumer receives nothing.
+        WHERE c.kind <> 'consumer'
+           OR x.metric <> 'sequential_inbox_received_total';
 END $$;
 -- Metrics for exporters, one row for each sample. Each source of samples has a function. That of the library is in
 -- extension/metrics.sql, with a twin in standalone/metrics.sql.
@@ -9323,7 +11503,8 @@ END $$;
 -- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY
         WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
@@ -9381,7 +11562,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY
         SELECT v.metric, jsonb_build_object('sequence', s.name), (
@@ -9397,7 +11579,8 @@ END $$;
 -- Estimates the number of claims. Citus cannot join the catalog with a distributed table, so the runs are read first.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     runs   integer[];
     packed double precision;
@@ -9426,7 +11609,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
-LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     status record;
 BEGIN
@@ -9444,6 +11628,28 @@ BEGIN
             ('sequential_inbox_housekeeping_last_error_timestamp_seconds', date_part('epoch', status.last_error_at)),
             ('sequential_inbox_housekeeping_failures', coalesce(status.failures, 0))) AS v (metric, value)
         WHERE v.value IS NOT NULL;
+END $$;
+
+-- What keeps VACUUM from removing the rows of processed messages, which polls must then step over. The age is in
+-- transactions, because a monitor may not see when those of other roles began, and a slot does not know it. A write
+-- transaction in any database counts, because each new snapshot goes back to it. VACUUM itself holds nothing back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 4 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'sequential_inbox_snapshot_age_transactions', jsonb_build_object('holder', h.holder),
+            greatest(h.age, 0)::double precision
+        FROM (VALUES
+            ('session', (
+                SELECT max(greatest(
+                    age(a.backend_xid), CASE a.datname WHEN current_database() THEN age(a.backend_xmin) END))
+                FROM pg_stat_activity a
+                WHERE a.pid <> pg_backend_pid() AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v))),
+            ('standby', (SELECT max(age(r.backend_xmin)) FROM pg_stat_replication r)),
+            ('slot', (SELECT max(age(s.xmin)) FROM pg_replication_slots s)),
+            ('prepared', (SELECT max(age(p.transaction)) FROM pg_prepared_xacts p))) AS h (holder, age);
 END $$;
 
 -- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The
@@ -9501,23 +11707,46 @@ BEGIN ATOMIC
         (26, 'message', 'sequential_inbox_oldest_expired_lease_seconds', 'gauge', 'seconds',
             'How long ago the oldest lease of a stored message expired; 0 if none has.'),
         (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
-            'How long a consumer has been paused; no sample unless it is.')
+            'How long a consumer has been paused; no sample unless it is.'),
+        (28, 'snapshot', 'sequential_inbox_snapshot_age_transactions', 'gauge', 'transactions',
+            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'
         UNION ALL SELECT * FROM @extschema@._inbox_instance_samples() WHERE m.source = 'instance'
         UNION ALL SELECT * FROM @extschema@._inbox_claim_samples() WHERE m.source = 'claim'
         UNION ALL SELECT * FROM @extschema@._inbox_status_samples() WHERE m.source = 'status'
+        UNION ALL SELECT * FROM @extschema@._inbox_snapshot_samples() WHERE m.source = 'snapshot'
         UNION ALL SELECT * FROM @extschema@._inbox_library_samples() WHERE m.source = 'library'
     ) AS s ON s.metric = m.name
     ORDER BY m.place, s.labels;
 END;
 COMMENT ON FUNCTION @extschema@.inbox_metrics() IS
     'returns metrics for an exporter, with names and labels that follow the conventions of OpenMetrics';
+-- What programs for older versions still use. CONTRIBUTING.md explains how to retire something.
+
+CREATE OR REPLACE VIEW @extschema@.buffered_message AS
+SELECT m.id AS message_id, m.payload, m.message_key, m.headers, m.created_at AS buffered_at
+FROM @extschema@.sequenced_message m
+WHERE m.state <> 'SKIPPED' AND num_nonnulls(m.payload, m.message_key, m.headers) > 0;
+COMMENT ON VIEW @extschema@.buffered_message IS 'deprecated: use sequenced_message, which has these columns';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_status()
+RETURNS TABLE (preloaded boolean, housekeeping boolean, housekeeping_interval interval, housekeeping_batch_size integer,
+    housekeeping_databases text[], claim_retention interval, dead_letter_retention interval,
+    rotation_lock_timeout interval,
+    notify boolean, next_rotation_at timestamptz)
+LANGUAGE sql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+    SELECT s.preloaded, s.housekeeping, s.housekeeping_interval, s.housekeeping_batch_size, s.housekeeping_databases,
+        s.claim_retention, s.dead_letter_retention, s.rotation_lock_timeout, s.notify, s.next_rotation_at
+    FROM @extschema@.inbox_settings s $$;
+COMMENT ON FUNCTION @extschema@.inbox_status IS 'deprecated: use the view inbox_settings';
 -- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
 -- Takes the exclusive lock of each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
     IF NOT pg_has_role(
@@ -9553,10 +11782,12 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
+    access    text COLLATE "default" := inbox_grant.access;
     role      regrole;
-    privilege text;
+    privilege text COLLATE "default";
 BEGIN
     PERFORM @extschema@._inbox_check_text('role_name', role_name::text, 63);
     PERFORM @extschema@._inbox_check_text('access', access, 1000);
@@ -9589,6 +11820,10 @@ BEGIN
     END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
+-- Runs a statement as if no script of an extension were running. Otherwise, each GRANT and REVOKE saves all privileges
+-- of its object as initial ones, which pg_dump leaves out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_outside_script(statement cstring) RETURNS void
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_run_outside_script_5_wrapper';
 -- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
 
 -- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script
@@ -9629,7 +11864,8 @@ LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
 
 -- The GRANT statements that extend the rights of each role to what this script has created.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
-LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
+LANGUAGE sql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
     WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
     object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
     had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
@@ -9712,7 +11948,8 @@ $$;
 -- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default
 -- privileges say. So is a function that was restored without its privileges.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     statement text;
 BEGIN
@@ -9732,7 +11969,8 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_default_privileges() RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
     roles text;
 BEGIN
@@ -9754,68 +11992,56 @@ BEGIN
     END IF;
 END $$;
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.
---
--- A function with a SET clause is an entry point, and gets the planner defaults here, except those that it sets itself.
--- With them, each session plans each statement once, and never plans to read a whole table: a table that is small now
--- can be large in a minute.
 DO $$
 DECLARE
-    -- Postgres would JIT-compile a statement at each call if it may find many rows. The functions that every message
-    -- needs do without "jit = off", because a setting takes time, too. They read few rows.
-    frequent name[] := '{_inbox_claim_batch, _inbox_claim_plain, _inbox_claim_sequenced, _inbox_receive,
-        _inbox_resolve_failure, _inbox_try_claim, inbox_try_claim}';
-    -- Citus has no generic plan for their INSERT ... SELECT.
-    inserts  name[] := '{_inbox_accept_batch, _inbox_create_instances, _inbox_insert_claims,
-        _inbox_insert_new_claims, _inbox_insert_plain_claims}';
-    listed   record;
-    setting  text;
+    listed record;
 BEGIN
-    FOR listed IN
-        SELECT o.*, p.proconfig
-        FROM @extschema@._inbox_objects() o JOIN pg_proc p ON (p.tableoid, p.oid) = (o.catalog, o.id)
-    LOOP
-        IF listed.proconfig IS NOT NULL THEN
-            FOREACH setting IN ARRAY '{plan_cache_mode=force_generic_plan, enable_seqscan=off, jit=off}'::text[] LOOP
-                CONTINUE WHEN setting = 'jit=off' AND listed.name = ANY (frequent)
-                    OR listed.proconfig::text ~ split_part(setting, '=', 1);
-                EXECUTE format('ALTER %s SET %s', listed.target, setting);
-            END LOOP;
-        ELSIF listed.name = ANY (inserts) AND EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+    -- Citus has no generic plan for INSERT ... SELECT.
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o JOIN pg_proc p ON p.oid = o.id
+            WHERE o.kind = 'FUNCTION' AND p.prosrc ~ 'INSERT INTO [^;]*SELECT' LOOP
             EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
-        END IF;
-    END LOOP;
+        END LOOP;
+    END IF;
     FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o
         WHERE o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim' LOOP
         EXECUTE format('COMMENT ON %s %s IS %L', listed.kind, listed.identity, 'internal');
     END LOOP;
     PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
 END $$;
--- If a superuser or a member of the owner's role upgrades the inbox, the new objects belong to the owner too.
+-- The privileges of roles must not be initial ones, or a dump would lack them. Default privileges, a move from
+-- inbox.sql and older upgrades make them so. They are revoked inside the script, and granted again outside of it.
 DO $$
 DECLARE
-    statement text;
+    -- pg_dump calls the first of these, and that calls the others. They are for PUBLIC, because a backup role has no
+    -- EXECUTE privileges. They show nothing that their caller cannot read without them.
+    for_dumps text[] := ARRAY(
+        SELECT o.target FROM @extschema@._inbox_objects() o
+        WHERE o.name IN (
+            '_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings',
+            '_inbox_ring_retention', '_inbox_stream_retention', '_inbox_is_stream'));
+    affected  text[];
+    grants    text[];
+    everybody text;
+    target    text;
 BEGIN
-    FOREACH statement IN ARRAY ARRAY(
-        SELECT format('ALTER %s %s OWNER TO %s', o.kind, o.identity, c.relowner::regrole)
-        FROM @extschema@._inbox_objects() o
-        JOIN pg_class c ON c.oid = '@extschema@.sequenced_message'::regclass AND c.relowner <> o.owner
-        WHERE (o.kind <> 'SEQUENCE' OR o.name ^@ '_inbox_')     -- the other sequences follow their tables
-          AND (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
-    LOOP
-        EXECUTE statement;
-    END LOOP;
     PERFORM @extschema@._inbox_close_new_objects();
-    FOREACH statement IN ARRAY ARRAY(SELECT @extschema@._inbox_missing_grants()) LOOP
-        EXECUTE statement;
+    affected := for_dumps || ARRAY(
+        SELECT DISTINCT o.target
+        FROM @extschema@._inbox_objects() o
+        JOIN pg_init_privs i ON (i.classoid, i.objoid) = (o.catalog, o.id)
+        JOIN aclexplode(i.initprivs) AS a ON a.grantee <> o.owner);
+    SELECT array_agg(@extschema@._inbox_grant_statement(g.grantee, g.privilege, g.target, g.is_grantable)),
+        string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', ')
+    INTO grants, everybody
+    FROM @extschema@._inbox_grants() g WHERE g.target = ANY (affected);
+    grants := grants || ARRAY(SELECT @extschema@._inbox_missing_grants());
+    FOREACH target IN ARRAY affected LOOP
+        EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', target, coalesce(everybody, 'PUBLIC'));
     END LOOP;
+    FOREACH target IN ARRAY for_dumps LOOP
+        EXECUTE format('GRANT EXECUTE ON %s TO PUBLIC', target);
+    END LOOP;
+    PERFORM @extschema@._inbox_run_outside_script(g.statement::cstring) FROM unnest(grants) AS g (statement);
     PERFORM @extschema@._inbox_warn_of_default_privileges();
 END $$;
-$script$, '@extschema@', home),
-replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
-        chr(1) || chr(92) || '2', 'g'), chr(1))
-    LOOP
-        EXECUTE statement;
-    END LOOP;
-    PERFORM set_config('client_min_messages', min_messages, true);
-    PERFORM set_config('search_path', search_path, true);
-END $install$;

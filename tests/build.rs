@@ -1,0 +1,21 @@
+//! Restores the `inbox.sql` of each released version from its patch, for `support/releases.rs`.
+
+use std::{env, error::Error, fs, path::Path, process::Command};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed=../sql/released");
+    let folder = env::var("OUT_DIR")?;
+    for entry in fs::read_dir("../sql/released")? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let patch = name.strip_prefix("inbox--");
+        let Some(version) = patch.and_then(|it| it.strip_suffix(".sql.patch")) else {
+            continue;
+        };
+        let file = fs::File::create(Path::new(&folder).join(format!("inbox--{version}.sql")))?;
+        let mut script = Command::new("../scripts/released-inbox.sh");
+        if !script.arg(version).stdout(file).status()?.success() {
+            return Err(format!("cannot apply {name}").into());
+        }
+    }
+    Ok(())
+}
