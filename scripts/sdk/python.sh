@@ -16,7 +16,7 @@ caller=$PWD
 
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
-released_program=tests/programs/0.7.0/python/program.py
+released_programs=(tests/programs/0.{7,8}.0/python/program.py)
 pytest=pytest==9.2.0
 opentelemetry="opentelemetry-sdk==1.45.2"
 tracers=(ddtrace==4.16.1 opentelemetry-instrumentation-psycopg==0.66b2)
@@ -54,7 +54,10 @@ lint() {
     "$venv/bin/ruff" check --quiet --no-cache examples scripts sdk tests
     PYTHONPATH=$types "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" \
         sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
-        examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py "$released_program"
+        examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
+    for program in "${released_programs[@]}"; do # mypy refuses two modules of one name
+        PYTHONPATH=$types "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" "$program"
+    done
 }
 
 package() {
@@ -76,14 +79,14 @@ run_pytest() {
         --config-file=sdk/python/pyproject.toml --override-ini=pythonpath= "$@"
 }
 
-# run_released_program EDITION: the program installs inbox.sql itself, unless it finds the extension.
+# run_released_program PROGRAM EDITION: the program installs inbox.sql itself, unless it finds the extension.
 run_released_program() (
     export PGDATABASE=python_$$
     trap 'on_database postgres --command="DROP DATABASE $PGDATABASE WITH (FORCE)"' EXIT
     on_database postgres --command="CREATE DATABASE $PGDATABASE"
-    [ "$1" != extension ] || on_database "$PGDATABASE" --command='CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox'
-    timeout 300 "$folder/venv/bin/python" "$released_program"
-    say "ok 0.7.0 python, $1"
+    [ "$2" != extension ] || on_database "$PGDATABASE" --command='CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox'
+    timeout 300 "$folder/venv/bin/python" "$1"
+    say "ok $1, $2"
 )
 
 test_package() {
@@ -110,8 +113,9 @@ test_package() {
     export PYTHONPYCACHEPREFIX=$folder/bytecode
     unset PYTHONDONTWRITEBYTECODE
     run_page_program docs/python.md "$folder/venv/bin/python" -c "$(page_code docs/python.md python)"
-    for edition in extension inbox.sql; do
-        run_released_program "$edition"
+    for program in "${released_programs[@]}"; do
+        run_released_program "$program" extension
+        run_released_program "$program" inbox.sql
     done
     run_pytest sdk/python/tests --edition=inbox.sql
     run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
