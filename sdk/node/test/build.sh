@@ -14,5 +14,5 @@ npm install --no-save --ignore-scripts ./build/*.tgz >/dev/null
 PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1 \
     node_modules/.bin/prisma generate --no-hints --schema libraries/schema.prisma >/dev/null
 sed 's|"./consumer.js"|"sequential-inbox"|' $programs/0.6.0/node/worker.ts >programs/0.6.0.ts
-cp -r $programs/0.7.0/node programs/0.7.0
+for version in 0.7.0 0.8.0; do cp -r $programs/$version/node programs/$version; done
 node_modules/.bin/tsc
