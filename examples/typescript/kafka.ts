@@ -14,6 +14,8 @@ import { Consumer, Permanent, stopOnSignal, type Delivery, type Message } from "
 type KafkaRecord = Kafka.Message<Buffer | undefined, Buffer | undefined, Buffer, Buffer | undefined>;
 
 const BATCH_SIZE = 50;
+/** A stop waits for processBatch(), so a call gets only the records that fit this time at the last pace. */
+const CALL_MS = 2000;
 
 function skuOf(payload: Buffer): unknown {
   try {
@@ -77,11 +79,14 @@ async function consume(kafka: Kafka.Consumer): Promise<void> {
   kafka.on("consumer:heartbeat:end", () => void commit(kafka, delivered)); // it has confirmed our generation
   // The library's autocommit would commit records as soon as they are fetched.
   const stream = await kafka.consume({ topics: [TOPIC], mode: "committed", fallbackMode: "earliest", autocommit: false });
+  let limit = 1;
   try {
     for await (const first of addAbortSignal(AbortSignal.any([stop, failed.signal]), stream)) {
       const records: KafkaRecord[] = [first];
-      while (records.length < BATCH_SIZE && stream.readableLength > 0) records.push(stream.read());
+      while (records.length < limit && stream.readableLength > 0) records.push(stream.read());
+      const start = performance.now();
       await deliver(records);
+      limit = Math.min((records.length * CALL_MS) / (performance.now() - start), BATCH_SIZE);
       for (const record of records) delivered.set(record.partition, record);
     }
   } finally {
