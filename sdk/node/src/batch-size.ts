@@ -3,11 +3,15 @@ export const MIN_BATCH = 4;
 
 const FAST_MS = 50;
 const SLOW_MS = 200;
+const FIRST_STEP = 0.01;
+const MIN_STEP = 0.0001;
 
 /** Finds how many messages should share a transaction: more while batches are fast, fewer after a failure (W37). */
 export class BatchSize {
   readonly #max: number;
   #size = 1;
+  /** How often the size has fallen below MIN_BATCH since a batch has succeeded. */
+  #falls = 0;
 
   constructor(start: number, max: number) {
     this.#max = max;
@@ -19,21 +23,34 @@ export class BatchSize {
     return this.#size < MIN_BATCH ? 1 : Math.floor(this.#size);
   }
 
+  get keepsFailing(): boolean {
+    return this.#falls >= 3;
+  }
+
   afterBatch(ms: number, count: number): void {
-    if (ms > SLOW_MS) this.#set(Math.min(this.#size, (count * SLOW_MS) / ms));
+    this.#falls = 0;
+    if (ms > SLOW_MS) this.#set(this.#fitting(ms, count));
     else if (ms <= FAST_MS && count >= this.current) this.#set(this.#size + 1);
   }
 
-  afterFailedBatch(): void {
-    this.#set(this.#size * 0.7);
+  /** `count` is the number of messages that the batch has reached. */
+  afterFailedBatch(ms: number, count: number): void {
+    this.#set(this.#fitting(ms, count) * 0.7);
   }
 
   afterSingle(ms: number): void {
-    if (this.#size < MIN_BATCH && ms <= FAST_MS) this.#set(this.#size + 0.01);
+    const step = Math.max(FIRST_STEP / 2 ** Math.max(this.#falls - 1, 0), MIN_STEP);
+    if (this.#size < MIN_BATCH && ms <= FAST_MS) this.#set(this.#size + step);
+  }
+
+  #fitting(ms: number, count: number): number {
+    return ms > SLOW_MS ? Math.min(this.#size, (count * SLOW_MS) / ms) : this.#size;
   }
 
   /** Without the rounding, ten steps from 3.9 would end just below 4. */
   #set(size: number): void {
-    this.#size = Math.min(Math.max(Math.round(size * 1e6) / 1e6, 1), this.#max);
+    const next = Math.min(Math.max(Math.round(size * 1e6) / 1e6, 1), this.#max);
+    if (next < MIN_BATCH && this.#size >= MIN_BATCH) this.#falls++;
+    this.#size = next;
   }
 }

@@ -5,14 +5,14 @@ import { sqlstateOf, wrongType } from "./errors.js";
 import { Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
 import { logLostConnections } from "./log.js";
-import { jobOf, type Delivery, type Message } from "./message.js";
+import { jobOf, type Delivery, type Job, type Message } from "./message.js";
 import { reserveName } from "./names.js";
 import { originalOf } from "./orms.js";
 import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./policy.js";
 import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
 import { outsideOfTraces } from "./telemetry.js";
-import { DEADLINE_MS } from "./transaction.js";
+import { DEADLINE_MS, type Database } from "./transaction.js";
 import type { Within } from "./within.js";
 import { Workers } from "./workers.js";
 
@@ -20,7 +20,7 @@ import { Workers } from "./workers.js";
 const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 
 export class Consumer {
-  readonly #pool: Pool;
+  readonly #database: Database;
   readonly #settings: Settings;
   readonly #handle: HandlerWithSignal;
   readonly #runner: Runner;
@@ -28,10 +28,12 @@ export class Consumer {
   readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
   readonly #workers = new Set<Workers>();
+  /** The workers' messages that are in an overridden process(). By `messageId`, because it may pass on a copy. */
+  readonly #lent = new Map<string | undefined, Processor>();
 
   constructor(pool: Pool, name: string, handle: HandlerWithSignal, options: Options = {}) {
-    this.#pool = pool;
     this.#settings = checkedSettings(name, options);
+    this.#database = { pool, logger: this.#settings.logger };
     this.#handle = handle;
     this.#runner = new Runner(handle, this.#settings);
     this.#processor = this.#newProcessor(Infinity, MIN_BATCH);
@@ -41,7 +43,10 @@ export class Consumer {
 
   /** Acknowledge the message if this resolves. If it rejects, repeat it before the next message. */
   async process(delivery: Delivery): Promise<Outcome> {
-    const outcome = await this.#processor.process(jobOf(delivery, this.#polled.has(delivery)));
+    const job = this.#jobOf(delivery);
+    const ofWorkers = this.#lent.get(job.message.messageId);
+    if (ofWorkers) return ofWorkers.process(job);
+    const outcome = await this.#processor.process(job);
     await this.#considerWorkers([outcome]);
     return outcome;
   }
@@ -52,8 +57,12 @@ export class Consumer {
    */
   async processBatch(deliveries: readonly Delivery[]): Promise<Outcome[]> {
     if (!Array.isArray(deliveries)) throw wrongType("the messages", "an array", deliveries);
-    const jobs = Array.from(deliveries, (it) => jobOf(it, this.#polled.has(it)));
+    const jobs = Array.from(deliveries, (it) => this.#jobOf(it));
     const outcomes: Outcome[] = [];
+    if (this.process !== ownProcess) {
+      for (const delivery of deliveries) outcomes.push(await this.process(delivery));
+      return outcomes;
+    }
     while (outcomes.length < jobs.length) {
       const next = jobs.slice(outcomes.length, outcomes.length + this.#settings.batchSize);
       outcomes.push(...(await this.#processor.processNext(next)));
@@ -81,15 +90,13 @@ export class Consumer {
 
   /** Leases due messages for process(), one of each context. More can be due, even if it returns fewer. */
   async poll(maxMessages: number): Promise<Message[]> {
-    const messages = await this.#processor.inbox.poll(maxMessages, 1);
-    for (const message of messages) this.#polled.add(message);
-    return messages;
+    return this.#poll(maxMessages, 1);
   }
 
   /**
    * Processes stored messages until `stop` is aborted, by default at SIGTERM or Ctrl-C. Running handlers then finish.
    * The pool needs a connection for each of the `concurrency` handlers, beside those of process() and put().
-   * It survives an outage, but rejects if the inbox is not installed, or if another handler works under this name.
+   * It survives an outage, but rejects if it may not poll, if the inbox is not installed, or if another handler works under this name.
    */
   async work(concurrency = 4, stop?: AbortSignal): Promise<void> {
     checkCount("the concurrency", concurrency, MAX_MESSAGES);
@@ -101,7 +108,7 @@ export class Consumer {
   }
 
   /**
-   * For a liveness probe: true while work() runs, unless handlers that have outlived their lease hold all its workers.
+   * For a liveness probe: true while work() runs, unless handlers that have outlived their lease block its workers.
    * An outage of the database does not change it, because a restart would not help.
    */
   isAlive(): boolean {
@@ -109,9 +116,16 @@ export class Consumer {
   }
 
   async #work(concurrency: number, stop: AbortSignal): Promise<void> {
-    const releaseName = reserveName({ pool: this.#pool, settings: this.#settings, handle: originalOf(this.#handle), stop });
+    const releaseName = reserveName({ pool: this.#database.pool, settings: this.#settings, handle: originalOf(this.#handle), stop });
     const processor = this.#newProcessor(this.#settings.leaseMs + DEADLINE_MS, FIRST_SIZE_OF_WORK);
-    const workers = new Workers(processor, this.#settings, concurrency, stop, (it) => this.#backpressure.report(it));
+    const workers = new Workers(processor, this.#settings, concurrency, stop, {
+      poll: async (max, maxPerContext) => {
+        const messages = await (this.poll === ownPoll ? this.#poll(max, maxPerContext) : this.poll(max));
+        return messages.map((it) => this.#jobOf(it));
+      },
+      processNext: (jobs) => (this.process === ownProcess ? processor.processNext(jobs) : this.#lendFirst(jobs, processor)),
+      report: (finished) => this.#backpressure.report(finished),
+    });
     this.#workers.add(workers);
     await outsideOfTraces(() => workers.run()).finally(() => {
       this.#workers.delete(workers);
@@ -119,8 +133,30 @@ export class Consumer {
     });
   }
 
+  async #poll(maxMessages: number, maxPerContext: number): Promise<Message[]> {
+    const messages = await this.#processor.inbox.poll(maxMessages, maxPerContext);
+    for (const message of messages) this.#polled.add(message);
+    return messages;
+  }
+
+  /** The workers' processor still runs it, with their deadlines and their shutdown. */
+  async #lendFirst([job]: Job[], processor: Processor): Promise<Outcome[]> {
+    if (job === undefined) return [];
+    const { messageId } = job.message;
+    if (messageId !== undefined) this.#lent.set(messageId, processor);
+    try {
+      return [await this.process(job.delivery)];
+    } finally {
+      this.#lent.delete(messageId);
+    }
+  }
+
+  #jobOf(delivery: Delivery): Job {
+    return jobOf(delivery, this.#polled.has(delivery));
+  }
+
   #newProcessor(patienceMs: number, firstSize: number): Processor {
-    const inbox = new Inbox(this.#pool, this.#settings, patienceMs);
+    const inbox = new Inbox(this.#database, this.#settings, patienceMs);
     return new Processor(inbox, this.#runner, this.#settings, new BatchSize(firstSize, this.#settings.batchSize));
   }
 
@@ -131,3 +167,6 @@ export class Consumer {
     await this.#backpressure.yield(outcomes.filter((it) => it === "not_taken").length);
   }
 }
+
+// A subclass or a wrapper that replaces one of these sees every message, so no batch may bypass it.
+const { process: ownProcess, poll: ownPoll } = Consumer.prototype;

@@ -55,8 +55,8 @@ export function classOf(error: unknown): string {
 }
 
 /** Returns the text and the stack trace of an error and its causes. Their other properties can hold credentials. */
-export function describe(error: unknown): string {
-  return chainOf(error).map(describeOne).join("\nCaused by: ");
+export function describe(error: unknown, further: Error | undefined): string {
+  return [...new Set([...chainOf(error), ...(further ? [further] : [])])].map(describeOne).join("\nCaused by: ");
 }
 
 function describeOne(error: unknown): string {
@@ -72,7 +72,7 @@ function describeOne(error: unknown): string {
 const MAX_CHAIN = 1000; // a getter can make up causes for ever
 
 /** Returns the error, its causes and the members of an AggregateError, outermost first and each only once. */
-function chainOf(error: unknown): unknown[] {
+export function chainOf(error: unknown): unknown[] {
   const chain = new Set([error]);
   for (const link of chain) {
     const members = property(link, "errors");

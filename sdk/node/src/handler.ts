@@ -2,8 +2,8 @@ import { types } from "node:util";
 import type { PoolClient } from "pg";
 import { wrongType } from "./errors.js";
 import { Loan } from "./loan.js";
-import { warn } from "./log.js";
-import { keyOf, type Message } from "./message.js";
+import { warn, warnOnce } from "./log.js";
+import { copyOf, keyOf, type Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { after } from "./time.js";
 import type { Transaction } from "./transaction.js";
@@ -22,7 +22,6 @@ export class Runner {
   readonly #handle: HandlerWithSignal;
   readonly #settings: Settings;
   readonly #running = new Set<string>();
-  readonly #warnings = new Set<string>();
 
   constructor(handle: HandlerWithSignal, settings: Settings) {
     checkHandler(handle);
@@ -32,7 +31,7 @@ export class Runner {
 
   /** Runs the handler of a taken message, and then `finish`, both within the timeout. Returns the revoked loan. */
   async run(transaction: Transaction, message: Message, finish: () => Promise<void>): Promise<Loan> {
-    const loan = new Loan(transaction, (text) => this.#warnOnce(text));
+    const loan = new Loan(transaction, (text) => warnOnce(this.#settings, text));
     const controller = new AbortController();
     const { timeoutMs } = this.#settings;
     const timer = timeoutMs === undefined ? undefined : after(timeoutMs, () => transaction.abort(timeoutError(timeoutMs)));
@@ -65,19 +64,13 @@ export class Runner {
     const warning = `the handler of message ${JSON.stringify(message.id)} has outlived its lease`;
     const lease = after(this.#settings.leaseMs, () => warn(this.#settings, warning)).unref();
     try {
-      // A copy, because the message runs again if its batch fails.
-      const result = await this.#handle(loan.db, { ...message }, signal);
+      const result = await this.#handle(loan.db, copyOf(message), signal);
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, which has not run");
     } finally {
       loan.revoke();
       clearTimeout(lease);
       this.#running.delete(key);
     }
-  }
-
-  #warnOnce(text: string): void {
-    if (!this.#warnings.has(text)) warn(this.#settings, text);
-    this.#warnings.add(text);
   }
 }
 

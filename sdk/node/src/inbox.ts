@@ -1,18 +1,29 @@
 // The SQL calls of one consumer.
 
-import { escapeIdentifier, type Pool } from "pg";
+import { escapeIdentifier, escapeLiteral } from "pg";
 import { decisionOf, describe, Permanent, sqlstateOf } from "./errors.js";
 import type { Arguments, Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { escapeNonAscii, replaceInvalid, storedKey } from "./text.js";
 import { interval } from "./time.js";
-import { DEADLINE_MS, isOutage, Transaction } from "./transaction.js";
+import { DEADLINE_MS, DeadlineError, isLoss, Transaction, type Database } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
 type Recorded = "retry" | "dead_letter" | "ignored";
 
 const PUT_REPEATS = 20;
 const PUT_REPEAT_MS = 30_000;
+/** New connections may be read-only too. */
+const READ_ONLY_REPEATS = 2;
+
+/**
+ * Ends a batch's deadlock with another batch, and that of a handler whose second connection waits for its own batch
+ * (W36). Its first row has the lock_timeout that done() restores.
+ */
+export const BATCH_LIMITS = `
+  SHOW lock_timeout; SET LOCAL lock_timeout = 20;
+  SELECT set_config('idle_in_transaction_session_timeout', '2s', true)
+  WHERE current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1 ms' AND '2 s'`;
 
 /** The name of each argument of inbox_take() in inbox_take_batch(). */
 const ARRAYS = {
@@ -26,19 +37,21 @@ const ARRAYS = {
 };
 
 export class Inbox {
-  readonly #pool: Pool;
+  readonly #database: Database;
   readonly #settings: Settings;
   readonly #patienceMs: number;
+  /** How many polls in a row have missed their deadline. */
+  #latePolls = 0;
 
   /** `patienceMs` is the deadline of the statements that can wait for a handler's work (W28). */
-  constructor(pool: Pool, settings: Settings, patienceMs: number) {
-    this.#pool = pool;
+  constructor(database: Database, settings: Settings, patienceMs: number) {
+    this.#database = database;
     this.#settings = settings;
     this.#patienceMs = patienceMs;
   }
 
   connect(): Promise<Transaction> {
-    return Transaction.connect(this.#pool, this.#settings.logger);
+    return Transaction.connect(this.#database);
   }
 
   take(transaction: Transaction, message: Arguments): Promise<boolean> {
@@ -52,20 +65,22 @@ export class Inbox {
     return this.#call(transaction, "inbox_take_batch", Object.fromEntries(arrays));
   }
 
-  async done(transaction: Transaction): Promise<void> {
+  async done(transaction: Transaction, lockTimeout?: string): Promise<void> {
     transaction.commitDeadlineMs = this.#patienceMs; // COMMIT runs the handler's deferred triggers
-    await transaction.query(`SELECT ${this.#qualified("inbox_done")}()`);
+    const restore = lockTimeout === undefined ? "" : `SET LOCAL lock_timeout = ${escapeLiteral(lockTimeout)}; `;
+    await transaction.query(`${restore}SELECT ${this.#qualified("inbox_done")}()`);
   }
 
   /** It is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */
   async put(message: Arguments): Promise<void> {
     const end = performance.now() + PUT_REPEAT_MS;
-    for (let repeats = 0; ; repeats++) {
+    for (let repeats = 0, refusals = 0; ; repeats++) {
       const transaction = await this.connect();
       try {
         return void (await transaction.run(() => this.#call(transaction, "inbox_put", message)));
       } catch (error) {
-        if (!isOutage(error) || repeats === PUT_REPEATS || performance.now() >= end) throw error;
+        if (sqlstateOf(error) === "25006") refusals++;
+        if (!isLoss(error) || repeats === PUT_REPEATS || refusals > READ_ONLY_REPEATS || performance.now() >= end) throw error;
       }
     }
   }
@@ -83,7 +98,12 @@ export class Inbox {
       FROM ${this.#qualified("inbox_poll")}($1, $2, lease => $3, max_attempts => $4, backoff => $5, max_per_context => $6)`;
     const values = [storedKey(name), maxMessages, interval(leaseMs), maxAttempts, interval(backoffMs), maxPerContext];
     const transaction = await this.connect();
-    const messages = await transaction.run(() => transaction.query<Message>(sql, values));
+    const deadlineMs = (leaseMs + DEADLINE_MS) * 2 ** this.#latePolls; // 16 MiB may have to cross a slow link (W28)
+    const messages = await transaction.run(() => transaction.query<Message>(sql, values, deadlineMs).catch((error) => {
+      if (error instanceof DeadlineError) this.#latePolls++;
+      throw error;
+    }), { isLocal: true });
+    this.#latePolls = 0;
     for (const it of messages) if (typeof it.payloadText === "string") it.payload ??= Buffer.from(it.payloadText);
     return messages;
   }
@@ -92,14 +112,15 @@ export class Inbox {
     return this.#commit("inbox_postpone", { ...message, delay: interval(delayMs) });
   }
 
-  /** Ends the lease of a polled message, and of the rest of its run. */
-  async giveBack(message: Arguments, lockTimeoutMs?: number): Promise<void> {
+  /** Ends the lease of a polled message, and of the rest of its run. Another process may be running it (W26). */
+  async giveBack(message: Arguments): Promise<Recorded> {
     const transaction = await this.connect();
-    const args = { ...message, delay: interval(0) };
-    await transaction.run(() => this.#call(transaction, "inbox_postpone", args, DEADLINE_MS), { lockTimeoutMs });
+    const postpone = (): Promise<Recorded> => this.#call(transaction, "inbox_postpone", { ...message, delay: interval(0) }, DEADLINE_MS);
+    return transaction.run(postpone, { isLocal: true, setUp: "SET LOCAL lock_timeout = 250" });
   }
 
-  async recordFailure(message: Arguments, error: unknown): Promise<Recorded> {
+  /** `lost` is why the handler's connection has ended. */
+  async recordFailure(message: Arguments, error: unknown, lost: Error | undefined): Promise<Recorded> {
     const isPermanent = decisionOf(error) instanceof Permanent;
     const record = (text: string): Promise<Recorded> =>
       this.#commit("inbox_record_failure", {
@@ -109,7 +130,7 @@ export class Inbox {
         max_attempts: isPermanent ? 1 : this.#settings.maxAttempts,
         backoff: interval(this.#settings.backoffMs),
       });
-    const text = replaceInvalid(describe(error));
+    const text = replaceInvalid(describe(error, lost));
     try {
       return await record(text);
     } catch (refusal) {

@@ -20,6 +20,15 @@ export function warn({ name, logger }: Settings, text: string): void {
   log(logger, `${name}: ${text}`);
 }
 
+const warnings = new WeakMap<Settings, Set<string>>();
+
+/** Logs each text once for a consumer, with its first detail. */
+export function warnOnce(settings: Settings, text: string, detail = ""): void {
+  const known = warnings.get(settings) ?? new Set();
+  if (!known.has(text)) warn(settings, text + detail);
+  warnings.set(settings, known.add(text));
+}
+
 /** Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it. */
 export function logFailure(settings: Settings, { id }: Message, error: unknown, result: string): void {
   warn(settings, `message ${JSON.stringify(id)} failed with ${kindOf(error)}: ${result}`);

@@ -47,6 +47,7 @@ export type Arguments = Record<string, unknown>;
 
 /** A checked message on its way through the inbox. */
 export interface Job {
+  readonly delivery: Delivery;
   readonly message: Message;
   readonly args: Arguments;
   /** The inbox has its content, so `args` leaves that out. */
@@ -59,7 +60,14 @@ export function jobOf(delivery: Delivery, isPolled: boolean): Job {
   const message = checkedMessage(delivery, isPolled);
   const { id, context, type, position, alone } = message;
   const args = { id, context, type, position, ...(isPolled ? {} : contentOf(message)) };
-  return { message, args, isPolled, runsAlone: isPolled && alone ? "suspect" : undefined };
+  return { delivery, message, args, isPolled, runsAlone: alone ? "suspect" : undefined };
+}
+
+/** A handler can change its copy, because the message may yet be stored, or run again after its batch (W34). */
+export function copyOf(message: Message): Message {
+  const { payload, messageKey, headers } = message;
+  const copy = { payload: payload && Buffer.from(payload), messageKey: messageKey && Buffer.from(messageKey) };
+  return { ...message, ...copy, headers: headers && structuredClone(headers) };
 }
 
 /** Identifies a message among those of one consumer (W21). */

@@ -1,24 +1,29 @@
 // Takes messages, runs their handlers, and records their failures: one by one, or in batches.
 
+import type { QueryResultRow } from "pg";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
-import { decisionOf, Postpone } from "./errors.js";
+import { decisionOf, kindOf, Postpone } from "./errors.js";
 import type { Runner } from "./handler.js";
-import type { Inbox } from "./inbox.js";
+import { BATCH_LIMITS, type Inbox } from "./inbox.js";
 import type { Loan } from "./loan.js";
-import { logFailure } from "./log.js";
-import type { Job } from "./message.js";
+import { logFailure, warnOnce } from "./log.js";
+import { keyOf, type Job } from "./message.js";
 import type { Settings } from "./policy.js";
 import { Attempt } from "./telemetry.js";
-import type { Transaction } from "./transaction.js";
+import { isOutage, type Transaction } from "./transaction.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
 export type Outcome = "processed" | "not_taken" | "retry" | "postponed" | "dead_letter";
 
-const FAILED_TAKE_DELAY_MS = 1000;
+const OUTAGE_DELAY_MS = 1000;
 /** A delay of 0 would give the message back, and it would run again at once, before all others (W9). */
 const MIN_DELAY_MS = 100;
-/** Batches that update the same rows deadlock, and PostgreSQL would notice that only after a second (W36). */
-const BATCH_LOCK_TIMEOUT_MS = 20;
+/** A handler that takes this long may have met the batch's lock_timeout of 20 ms, and swallowed the error (W41). */
+const SLOW_HANDLER_MS = 18;
+const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or more`);
+const MAX_BATCH_BYTES = 4 * 2 ** 20;
+/** Another process may finish a message, and then we never see it again. */
+const MAX_LOSSES = 10_000;
 
 export class Processor {
   readonly inbox: Inbox;
@@ -27,6 +32,8 @@ export class Processor {
   readonly #settings: Settings;
   /** The open transactions, each with the time at which its running handler has started. */
   readonly #open = new Map<Transaction, { handlerSince?: number }>();
+  /** For each message, how many of its handlers in a row have lost their connection without a recorded failure. */
+  readonly #losses = new Map<string, number>();
   #cancellation: Error | undefined;
 
   constructor(inbox: Inbox, runner: Runner, settings: Settings, size: BatchSize) {
@@ -44,6 +51,10 @@ export class Processor {
   get overdue(): number {
     const limit = performance.now() - this.#settings.leaseMs;
     return [...this.#open.values()].filter(({ handlerSince = Infinity }) => handlerSince < limit).length;
+  }
+
+  mayCrashServer(job: Job): boolean {
+    return (this.#losses.get(keyOf(job.message)) ?? 0) >= 2;
   }
 
   /** From now on, the calls that process messages reject, and record no failure. */
@@ -72,9 +83,7 @@ export class Processor {
   async processNext(jobs: Job[]): Promise<Outcome[]> {
     const [first] = jobs;
     if (first === undefined) return [];
-    // The messages before one that has failed stay together, although the size has shrunk since.
-    const end = jobs.findIndex((it) => it.runsAlone || it.isPolled !== first.isPolled);
-    const batch = jobs.slice(0, jobs[end]?.runsAlone === "failed" ? end : Math.min(this.size.current, end < 0 ? Infinity : end));
+    const batch = nextBatch(jobs, this.size.current);
     if (batch.length >= MIN_BATCH) return this.#processBatch(batch);
 
     const start = performance.now();
@@ -83,17 +92,20 @@ export class Processor {
     return [outcome];
   }
 
-  async fail(job: Job, error: unknown): Promise<Outcome> {
-    const recorded = await this.inbox.recordFailure(job.args, error);
+  async fail(job: Job, error: unknown, lost?: Error): Promise<Outcome> {
+    const recorded = await this.inbox.recordFailure(job.args, error, lost);
     return this.#logged(job, error, recorded === "ignored" ? "not_taken" : recorded);
   }
 
   async #processAlone(job: Job, attempt: Attempt): Promise<Outcome> {
-    let isTaken = false;
+    const key = keyOf(job.message);
+    const losses = this.#losses.get(key) ?? 0;
+    this.#losses.delete(key);
+    let taken: Transaction | undefined;
     try {
       return await this.#transact(async (transaction) => {
-        isTaken = await this.inbox.take(transaction, job.args);
-        if (!isTaken) return "not_taken";
+        if (!(await this.inbox.take(transaction, job.args))) return "not_taken";
+        taken = transaction;
         await this.#handle(transaction, job, () => this.inbox.done(transaction));
         return "processed";
       });
@@ -102,8 +114,14 @@ export class Processor {
       const decision = decisionOf(error);
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
       attempt.fail(error);
-      // If the take itself has failed, say after a lock timeout, no handler ran, and no attempt is used.
-      return isTaken ? this.fail(job, error) : this.#logged(job, error, await this.#postpone(job, FAILED_TAKE_DELAY_MS));
+      // If the take itself has failed, say after a lock timeout, no handler ran, and no attempt is used (W10).
+      if (!taken || (!decision && isOutage(error))) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
+      const { lost } = taken;
+      return this.fail(job, error, lost).catch((refusal) => {
+        if (this.#losses.size === MAX_LOSSES) this.#losses.clear();
+        if (lost) this.#losses.set(key, losses + 1);
+        throw refusal;
+      });
     }
   }
 
@@ -113,40 +131,42 @@ export class Processor {
     const attempts = new Map<Job, Attempt>();
     let running: Job | undefined;
     try {
-      const areTaken = await this.#transact(async (transaction) => {
+      const areTaken = await this.#transact(async (transaction, [before]) => {
         const results = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
         const loans: Loan[] = [];
         for (const job of jobs.filter((_, index) => results[index])) {
           const attempt = this.#newAttempt(job);
           attempts.set((running = job), attempt);
-          loans.push(await attempt.run(() => this.#handle(transaction, job, () => transaction.checkIntact())));
+          loans.push(await attempt.run(() => this.#handleInBatch(transaction, job)));
         }
         running = undefined;
-        if (loans.length > 0) await this.inbox.done(transaction);
+        if (loans.length > 0) await this.inbox.done(transaction, before?.lock_timeout);
         for (const loan of loans) loan.checkComplete();
         return results;
-      }, BATCH_LOCK_TIMEOUT_MS);
+      }, BATCH_LIMITS);
       this.size.afterBatch(performance.now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
         (attempts.get(job) ?? this.#newAttempt(job)).end(outcome);
         return outcome;
       });
-    } catch {
+    } catch (error) {
       for (const attempt of attempts.values()) attempt.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
-      this.size.afterFailedBatch();
+      this.size.afterFailedBatch(performance.now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
+      const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
+      if (this.size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";
       return [];
     }
   }
 
-  async #transact<T>(work: (transaction: Transaction) => Promise<T>, lockTimeoutMs?: number): Promise<T> {
+  async #transact<T>(work: (transaction: Transaction, shown: QueryResultRow[]) => Promise<T>, setUp?: string): Promise<T> {
     const transaction = await this.inbox.connect();
     if (this.#cancellation) void transaction.kill();
     this.#open.set(transaction, {});
-    const modes = { isolation: this.#settings.isolation, lockTimeoutMs };
-    return transaction.run(() => work(transaction), modes).finally(() => this.#open.delete(transaction));
+    const modes = { isolation: this.#settings.isolation, setUp };
+    return transaction.run((shown) => work(transaction, shown), modes).finally(() => this.#open.delete(transaction));
   }
 
   #newAttempt(job: Job): Attempt {
@@ -159,6 +179,14 @@ export class Processor {
     return this.#runner.run(transaction, job.message, finish).finally(() => (state.handlerSince = undefined));
   }
 
+  #handleInBatch(transaction: Transaction, job: Job): Promise<Loan> {
+    const start = performance.now();
+    return this.#handle(transaction, job, async () => {
+      await transaction.checkIntact();
+      if (performance.now() - start >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
+    });
+  }
+
   async #postpone(job: Job, delayMs: number): Promise<Outcome> {
     const recorded = await this.inbox.postpone(job.args, delayMs);
     return ({ retry: "postponed", dead_letter: "dead_letter", ignored: "not_taken" } as const)[recorded];
@@ -168,4 +196,14 @@ export class Processor {
     logFailure(this.#settings, job.message, error, outcome);
     return outcome;
   }
+}
+
+/** The messages before one that has failed stay together, although the size has shrunk since. */
+function nextBatch(jobs: Job[], size: number): Job[] {
+  let bytes = 0;
+  const end = jobs.findIndex(({ message, runsAlone, isPolled }) => {
+    bytes += Buffer.byteLength(message.payloadText ?? message.payload ?? "");
+    return runsAlone || isPolled !== jobs[0]?.isPolled || bytes > MAX_BATCH_BYTES;
+  });
+  return jobs.slice(0, jobs[end]?.runsAlone === "failed" ? end : Math.min(size, end < 0 ? Infinity : end));
 }

@@ -4,10 +4,6 @@ import type { Job } from "./message.js";
 
 export const runOf = (job: Job): unknown => job.message.context ?? job;
 
-export function firstOfEachRun(jobs: Job[]): Job[] {
-  return runsOf(jobs).flatMap((run) => run.slice(0, 1));
-}
-
 /** Returns up to this many shares of about the same length. Each run stays together and in order. */
 export function spread(jobs: Job[], workers: number): Job[][] {
   const shares: Job[][] = [];
@@ -18,7 +14,7 @@ export function spread(jobs: Job[], workers: number): Job[][] {
   return shares;
 }
 
-function runsOf(jobs: Job[]): Job[][] {
+export function runsOf(jobs: Job[]): Job[][] {
   const runs = new Map<unknown, Job[]>(jobs.map((job) => [runOf(job), []]));
   for (const job of jobs) runs.get(runOf(job))?.push(job);
   return [...runs.values()];

@@ -1,6 +1,6 @@
-import type { Pool, PoolClient, QueryResultRow } from "pg";
+import type { DatabaseError, Pool, PoolClient, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
-import { sqlstateOf } from "./errors.js";
+import { chainOf, sqlstateOf } from "./errors.js";
 import { log, type Logger } from "./log.js";
 import { ownParsers } from "./parsers.js";
 import type { Policy } from "./policy.js";
@@ -9,13 +9,34 @@ import { after } from "./time.js";
 /** A connection is given up if it takes longer to answer a statement that waits for no handler (W28). */
 export const DEADLINE_MS = 10_000;
 
-const outages = new WeakSet<object>();
+export class DeadlineError extends Error {
+  override name = "DeadlineError";
+}
 
-/** Whether a transaction has failed because no connection could be opened, or because its connection was unusable. */
-export const isOutage = (error: unknown): boolean => outages.has(Object(error));
+const outages = new WeakSet<object>();
+const losses = new WeakSet<object>();
+
+/** Whether the failure says nothing about the message, so that it uses no attempt. */
+export function isOutage(error: unknown): boolean {
+  return sqlstateOf(error) === "53100" || chainOf(error).some((it) => outages.has(Object(it)));
+}
+
+/** Whether the failed transaction's connection was dead, silent or read-only. */
+export const isLoss = (error: unknown): boolean => chainOf(error).some((it) => losses.has(Object(it)));
+
+/** What the transactions of one consumer share. */
+export interface Database {
+  readonly pool: Pool;
+  readonly logger: Logger;
+  /** A COMMIT has missed its deadline, and none has succeeded since. Each further one would leave a session behind (W40). */
+  isCommitStuck?: boolean;
+}
 
 export interface Modes extends Pick<Policy, "isolation"> {
-  lockTimeoutMs?: number | undefined;
+  /** Its COMMIT does not wait for a standby, which needs no lease (W18). */
+  isLocal?: boolean;
+  /** Statements to send with BEGIN. The transaction's work gets their rows. */
+  setUp?: string;
 }
 
 /** A transaction on a connection of the pool. */
@@ -24,29 +45,30 @@ export class Transaction {
   commitDeadlineMs = DEADLINE_MS;
   /** Lets the running handler know of abort(). */
   onAbort: ((reason: Error) => void) | undefined;
-  readonly #pool: Pool;
-  readonly #logger: Logger;
+  /** Why the connection is unusable. The errors of later queries do not say that, and a handler can swallow the first. */
+  lost: Error | undefined;
+  readonly #database: Database;
+  #isCommitting = false;
   #state: "open" | "released" | "discarded" = "open";
-  #lost: Error | undefined;
   #killed: Promise<void> | undefined;
   #reject = (_reason: Error): void => {};
   /** As the server has last reported it. "I" is kept, because a later BEGIN would start another transaction. */
   #status: string | undefined;
-  readonly #onError = (error: Error): void => void (this.#lost ??= error);
+  readonly #onError = (error: Error): void => void (this.lost ??= error);
+  readonly #onServerError = (error: DatabaseError): void => void (error.severity === "FATAL" && this.#onError(error));
   readonly #onReady = ({ status }: { status: string }): void => void (this.#status = this.#status === "I" ? "I" : status);
 
-  static async connect(pool: Pool, logger: Logger): Promise<Transaction> {
+  static async connect(database: Database): Promise<Transaction> {
     try {
-      return new Transaction(pool, await pool.connect(), logger);
+      return new Transaction(database, await database.pool.connect());
     } catch (error) {
       outages.add(Object(error));
       throw error;
     }
   }
 
-  private constructor(pool: Pool, client: PoolClient, logger: Logger) {
-    this.#pool = pool;
-    this.#logger = logger;
+  private constructor(database: Database, client: PoolClient) {
+    this.#database = database;
     this.client = client.on("error", this.#onError); // without a listener, a lost connection ends the process
   }
 
@@ -56,27 +78,39 @@ export class Transaction {
   }
 
   /** Commits if `work` resolves, and otherwise rolls back. */
-  async run<T>(work: () => Promise<T>, modes: Modes = {}): Promise<T> {
+  async run<T>(work: (shown: QueryResultRow[]) => Promise<T>, modes: Modes = {}): Promise<T> {
     try {
       return await new Promise<T>((resolve, reject) => {
         this.#reject = reject;
-        this.#commit(work, modes).then(resolve, reject);
+        this.#transact(work, modes).then(resolve, reject);
       });
     } catch (error) {
       await (this.#killed ?? this.rollBack(error));
-      if (this.#state === "discarded") outages.add(Object(error));
+      if (this.#state === "discarded") losses.add(Object(error));
       throw error;
     }
   }
 
-  async #commit<T>(work: () => Promise<T>, { isolation, lockTimeoutMs }: Modes): Promise<T> {
+  async #transact<T>(work: (shown: QueryResultRow[]) => Promise<T>, { isolation, isLocal = false, setUp }: Modes): Promise<T> {
     const begin = isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`;
-    await this.query(lockTimeoutMs === undefined ? begin : `${begin}; SET LOCAL lock_timeout = ${lockTimeoutMs}`);
-    this.client.connection?.on("readyForQuery", this.#onReady); // pg-native has no connection
-    const result = await work();
-    await this.query("COMMIT", [], this.commitDeadlineMs);
+    const shown = await this.query([begin, isLocal && "SET LOCAL synchronous_commit = local", setUp].filter(Boolean).join("; "));
+    // pg-native has no connection.
+    this.client.connection?.on("readyForQuery", this.#onReady).on("errorMessage", this.#onServerError);
+    const result = await work(shown);
+    this.#isCommitting = true;
+    await (isLocal ? this.query("COMMIT") : this.#commitDurably());
     this.#release("released");
     return result;
+  }
+
+  async #commitDurably(): Promise<void> {
+    try {
+      await this.query("COMMIT", [], this.#database.isCommitStuck ? Infinity : this.commitDeadlineMs);
+      this.#database.isCommitStuck = false;
+    } catch (error) {
+      if (error instanceof DeadlineError) this.#database.isCommitStuck = true;
+      throw error;
+    }
   }
 
   async query<Row extends QueryResultRow>(text: string, values: unknown[] = [], deadlineMs = DEADLINE_MS): Promise<Row[]> {
@@ -84,16 +118,17 @@ export class Transaction {
     let silence: Error | undefined;
     let verdict: NodeJS.Immediate | undefined;
     const giveUp = (): void => {
-      silence = this.#lost = new Error(`the database has not answered within ${deadlineMs} ms`);
-      silence.name = "DeadlineError";
-      log(this.#logger, `sequential-inbox: closing a connection: ${silence.message}`);
+      outages.add((silence = this.lost = new DeadlineError(`the database has not answered within ${deadlineMs} ms`)));
+      log(this.#database.logger, `sequential-inbox: closing a connection: ${silence.message}`);
       void this.kill({ isSilent: true });
     };
     // If the event loop was blocked, the answer may be there. Node reads it after the timers, and before the immediates.
     const timer = deadlineMs === Infinity ? undefined : after(deadlineMs, () => (verdict = setImmediate(giveUp)));
     try {
-      return (await this.client.query<Row>({ text, values, types: ownParsers })).rows;
+      const results = await this.client.query<Row>({ text, values, types: ownParsers });
+      return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
     } catch (error) {
+      if (sqlstateOf(error) === "25006") outages.add(Object(error));
       throw silence ?? error;
     } finally {
       clearTimeout(timer);
@@ -137,14 +172,15 @@ export class Transaction {
     const socket = this.client.connection?.stream;
     socket?.pause(); // pg sends the next queued statement when it reads a reply
     // A running statement would keep its locks after the close. PgBouncer forwards the request only before it.
-    const cancelled = cancelStatement(this.#pool, this.client).catch(() => {});
+    // A cancelled COMMIT would stay committed, and only stop waiting for the standby (W40).
+    const cancelled = this.#isCommitting ? undefined : cancelStatement(this.#database.pool, this.client).catch(() => {});
     if (!isSilent) await cancelled;
     this.client.release(true);
     socket?.destroy();
   }
 
   #checkUsable(): void {
-    if (this.#lost) throw this.#lost; // pg's own error would not say why
+    if (this.lost) throw this.lost;
     // A failed handler is rolled back twice. By the second time, the next message can have the connection.
     if (this.#state !== "open") throw new Error("the transaction has ended");
   }
@@ -152,7 +188,7 @@ export class Transaction {
   #release(state: "released" | "discarded"): void {
     if (this.#state !== "open") return;
     this.#state = state;
-    this.client.connection?.off("readyForQuery", this.#onReady);
+    this.client.connection?.off("readyForQuery", this.#onReady).off("errorMessage", this.#onServerError);
     this.client.off("error", this.#onError).release(state === "discarded");
   }
 }

@@ -4,7 +4,7 @@ import { sqlstateOf } from "./errors.js";
 import * as gate from "./gate.js";
 import { Leases } from "./leases.js";
 import { warn } from "./log.js";
-import { jobOf, type Job } from "./message.js";
+import type { Job } from "./message.js";
 import { MAX_MESSAGES, type Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
 import { runOf, spread } from "./runs.js";
@@ -19,12 +19,20 @@ const FAILED_POLL_WAIT_MS = 1000;
 /** After this time, a worker gives back what it has not started, for other workers to take (W38). */
 const SHARE_MS = 1000;
 
+/** What the workers need from their consumer, whose subclass may override poll() and process(). */
+export interface Source {
+  poll(maxMessages: number, maxPerContext: number): Promise<Job[]>;
+  processNext(jobs: Job[]): Promise<Outcome[]>;
+  /** That of Backpressure. */
+  report(finished: number): void;
+}
+
 export class Workers {
   readonly #processor: Processor;
   readonly #settings: Settings;
   readonly #concurrency: number;
   readonly #stop: AbortSignal;
-  readonly #report: (finished: number) => void;
+  readonly #source: Source;
   readonly #leases: Leases;
   readonly #running = new Set<Promise<void>>();
   readonly #woken = new Bell();
@@ -32,14 +40,14 @@ export class Workers {
   /** The last wait after an empty poll, or 0 after a wake-up. */
   #waitMs = 0;
   #hadResult = false;
+  #finishedAt = -Infinity;
 
-  /** `report` is that of Backpressure. */
-  constructor(processor: Processor, settings: Settings, concurrency: number, stop: AbortSignal, report: (finished: number) => void) {
+  constructor(processor: Processor, settings: Settings, concurrency: number, stop: AbortSignal, source: Source) {
     this.#processor = processor;
     this.#settings = settings;
     this.#concurrency = concurrency;
     this.#stop = stop;
-    this.#report = report;
+    this.#source = source;
     this.#leases = new Leases(processor.inbox, settings);
   }
 
@@ -47,8 +55,10 @@ export class Workers {
     return this.#running.size > 0 || this.#hadResult;
   }
 
+  /** The other workers may be waiting for the connections that overdue handlers hold (W33). */
   get isAlive(): boolean {
-    return this.#processor.overdue < this.#concurrency;
+    const { overdue } = this.#processor;
+    return overdue === 0 || (overdue < this.#concurrency && performance.now() - this.#finishedAt < this.#settings.leaseMs);
   }
 
   /** Ends the wait for the next poll. */
@@ -107,9 +117,8 @@ export class Workers {
   async #poll(): Promise<Job | undefined> {
     const [idle, size] = [this.#concurrency - this.#running.size, this.#processor.size.current];
     await this.#leases.giveBackOwed();
-    const due = await this.#processor.inbox.poll(Math.min(idle * size, MAX_MESSAGES), size);
-    this.#setHadResult(due.length > 0);
-    const jobs = due.map((it) => jobOf(it, true));
+    const jobs = await this.#source.poll(Math.min(idle * size, MAX_MESSAGES), size);
+    this.#setHadResult(jobs.length > 0);
     const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
     if (suspect === undefined) {
       for (const share of spread(jobs, idle)) void this.#start(share);
@@ -137,6 +146,7 @@ export class Workers {
     if (sqlstate === "3F000" || sqlstate === "42883") {
       throw new Error(`the inbox is not installed, or is too old: ${error}`, { cause: error });
     }
+    if (sqlstate === "42501") throw new Error(`the role may not poll the inbox: ${error}`, { cause: error });
     warn(this.#settings, `cannot poll: ${error}`);
     if (!this.#stop.aborted) await this.#stopped.wait(FAILED_POLL_WAIT_MS);
   }
@@ -149,13 +159,13 @@ export class Workers {
 
   #setHadResult(hadResult: boolean): void {
     this.#hadResult = hadResult;
-    this.#report(0);
+    this.#source.report(0);
   }
 
   #start(share: Job[]): Promise<void> {
     const worker: Promise<void> = this.#workOn(share).then(() => {
       this.#running.delete(worker);
-      this.#report(0);
+      this.#source.report(0);
       this.wake();
     });
     this.#running.add(worker);
@@ -177,7 +187,8 @@ export class Workers {
     } catch (error) {
       const [failed] = left;
       if (failed && !this.#processor.isCancelled) {
-        this.#leases.afterError(failed, error);
+        const run = left.filter((it) => runOf(it) === runOf(failed));
+        this.#leases.afterError(failed, run, error, this.#processor.mayCrashServer(failed));
         left = left.filter((it) => runOf(it) !== runOf(failed));
       }
     }
@@ -186,10 +197,10 @@ export class Workers {
 
   /** Returns the jobs that can still run. */
   async #workOnNext(jobs: Job[]): Promise<Job[]> {
-    const outcomes = await this.#processor.processNext(jobs);
+    const outcomes = await this.#source.processNext(jobs);
     const [finished, left] = [jobs.slice(0, outcomes.length), jobs.slice(outcomes.length)];
-    for (const job of finished) this.#leases.afterOutcome(job);
-    this.#report(finished.length);
+    if (finished.length > 0) this.#finishedAt = performance.now();
+    this.#source.report(finished.length);
     const stops = new Map<unknown, Outcome | undefined>();
     for (const [index, job] of finished.entries()) if (outcomes[index] !== "processed") stops.set(runOf(job), outcomes[index]);
     // A recorded failure or postponement has ended the lease of its run, and another worker may have the rest by now.

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { beforeEach, mock, test } from "node:test";
-import type pg from "pg";
-import type { Delivery, Handler } from "sequential-inbox";
-import { billing, book, column, ledger, pool, workUntil } from "./support.js";
+import pg from "pg";
+import { Consumer, type Delivery, type Handler, type Message, type Outcome } from "sequential-inbox";
+import { billing, book, column, connectionString, ledger, memoryLogger, pool, until, workUntil } from "./support.js";
 
 let now = 0;
 mock.method(performance, "now", () => now);
@@ -30,10 +30,60 @@ test("the size grows up to batchSize, and a short rest goes one by one", async (
   assert.deepEqual(await sizes(), [4, 5, 6, 6, 1, 1, 1]);
 });
 
-test("a slow batch shrinks the size, and fast single messages bring it back", async () => {
-  await billing(faultAt(5, () => (now += 256)), { batchSize: 50 }).processBatch(messages(1, 23)); // 5 × 200 / 256 = 3.906
+test("a slow batch shrinks the size, and fast single messages bring it back", async (t) => {
+  const consumer = billing(book, { batchSize: 50 });
+  await consumer.processBatch(messages(1, 4));
+  pool.once("acquire", () => (now += 256)); // 5 × 200 / 256 = 3.906
+  t.after(() => pool.removeAllListeners("acquire"));
+  await consumer.processBatch(messages(5, 23));
   assert.deepEqual(await sizes(), [4, 5, ...Array(10).fill(1), 4]);
 });
+
+for (const [ms, expected] of [[17, [4, 5, 6]], [18, [4, 5, ...Array(6).fill(1)]]] as const) {
+  test(`a handler that takes ${ms} ms ${ms < 18 ? "stays in" : "ends"} its batch`, async () => {
+    await billing(faultAt(12, () => (now += ms)), { batchSize: 50 }).processBatch(messages(1, 15));
+    assert.deepEqual(await sizes(), expected);
+  });
+}
+
+test("after a slow batch has failed, the size is what would have fitted", async () => {
+  await billing(faultAt(23, () => (now += 1000)), { batchSize: 50 }).processBatch(messages(1, 40));
+  assert.deepEqual(await sizes(), [4, 5, 6, 7, ...Array(18).fill(1)]);
+});
+
+test("batches that keep failing are tried half as often each time, and logged once", async () => {
+  const [logger, inBatches] = [memoryLogger(), [] as number[]];
+  await billing(async (db, { id }) => {
+    if ((await db.query("SHOW lock_timeout")).rows[0].lock_timeout !== "20ms") return;
+    inBatches.push(Number(id));
+    now += 18;
+  }, { batchSize: 4, logger }).processBatch(messages(1, 850));
+  assert.deepEqual(inBatches, [1, 121, 361, 841]); // from 2.8 to 4, in steps of 0.01, 0.005 and 0.0025
+  assert.deepEqual(logger.lines, ["billing: batches keep failing, so most messages run one by one: a handler that took 18 ms or more"]);
+});
+
+test("a batch ends before its payloads exceed 4 MiB", async () => {
+  const consumer = billing(book, { batchSize: 50 });
+  await consumer.processBatch(messages(1, 9));
+  await consumer.processBatch(messages(10, 15).map((it) => ({ ...it, payloadText: "é".repeat(2 ** 19) })));
+  assert.deepEqual(await sizes(), [4, 5, 4, 1, 1]);
+});
+
+for (const [idle, inBatch] of [["0", "2s"], ["1h", "2s"], ["1999ms", "1999ms"]]) {
+  test(`a batch limits its waits in a session with the idle timeout ${idle}, and restores the lock timeout for COMMIT`, async (t) => {
+    const single = new pg.Pool({ connectionString, max: 1 });
+    t.after(() => single.end());
+    await single.query(`
+      SET lock_timeout = '7s'; SET idle_in_transaction_session_timeout = '${idle}';
+      CREATE TEMPORARY TABLE seen (handler text, at_commit text);
+      CREATE FUNCTION pg_temp.note() RETURNS trigger LANGUAGE plpgsql AS
+        'BEGIN UPDATE seen SET at_commit = current_setting(''lock_timeout''); RETURN NULL; END';
+      CREATE CONSTRAINT TRIGGER note AFTER INSERT ON seen INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pg_temp.note()`);
+    const note = "INSERT INTO seen SELECT current_setting('lock_timeout') || ' ' || current_setting('idle_in_transaction_session_timeout')";
+    await new Consumer(single, "billing", (db) => db.query(note), { batchSize: 4 }).processBatch(messages(1, 4));
+    assert.deepEqual((await single.query("SELECT DISTINCT * FROM seen")).rows, [{ handler: `20ms ${inBatch}`, at_commit: "7s" }]);
+  });
+}
 
 test("the messages before a failed one stay a batch, and the size shrinks", async () => {
   const outcomes = await billing(faultAt(22, () => assert.fail()), { batchSize: 50 }).processBatch(messages(1, 27));
@@ -59,12 +109,46 @@ for (const [name, fault] of Object.entries(endings)) {
 
 test("a handler does not see what it has changed in its message in a failed batch", async () => {
   const seen: unknown[] = [];
+  const given = messages(1, 4).map(({ id }) => ({ id, payload: Buffer.from("p"), headers: { tenant: "t", hops: ["a"] } }));
   await billing(async (_, message) => {
-    seen.push(message.payloadText);
-    message.payloadText = "changed";
+    seen.push(JSON.stringify([message.type, String(message.payload), message.headers]));
+    message.type = "changed";
+    message.payload?.fill("x");
+    delete message.headers?.tenant;
+    (message.headers as unknown as { hops: string[] }).hops.push("b");
     assert.notEqual(message.id, "4");
-  }, { batchSize: 4 }).processBatch(messages(1, 4));
-  assert.deepEqual(seen, Array(8).fill("{}"));
+  }, { batchSize: 4 }).processBatch(given);
+  assert.deepEqual(seen, Array(8).fill('[null,"p",{"tenant":"t","hops":["a"]}]'));
+});
+
+test("work and processBatch pass each message to an overridden process, and work calls an overridden poll", async () => {
+  const [polled, processed]: unknown[][] = [[], []];
+  class Watched extends Consumer {
+    override async poll(maxMessages: number): Promise<Message[]> {
+      const due = await super.poll(maxMessages);
+      polled.push(...due.map((it) => it.id));
+      return due;
+    }
+
+    override process(delivery: Delivery): Promise<Outcome> {
+      processed.push(String(delivery.id));
+      return super.process(delivery);
+    }
+  }
+  const consumer = new Watched(pool, "billing", book, { batchSize: 50 });
+  await consumer.processBatch(messages(1, 5));
+  for (const message of messages(6, 25, "hot")) await consumer.put(message);
+  await workUntil(consumer, 1, "count(*) = 25 FROM ledger");
+  assert.deepEqual([processed, polled], [await ledger(), (await ledger()).slice(5)]);
+});
+
+test("the shutdown timeout also cancels a handler whose message a wrapper of process has copied", async () => {
+  const stop = new AbortController();
+  const consumer = billing(() => new Promise(() => stop.abort()), { shutdownTimeoutMs: 0, leaseMs: 3_600_000 });
+  consumer.process = (delivery) => Consumer.prototype.process.call(consumer, { ...delivery });
+  await consumer.put({ id: "m" });
+  await consumer.work(1, stop.signal);
+  await until("EXISTS (SELECT FROM inbox.inbox_poll('billing') WHERE NOT alone)");
 });
 
 test("polled messages can be mixed with new ones, and a suspect runs by itself", async () => {

@@ -158,6 +158,7 @@ test("a handler that changes its message does not change what is stored", async 
 
 for (const format of ["hex", "escape"]) {
   test(`the pool's type parsers do not apply to the inbox's results, with bytes in the format ${format}`, async (t) => {
+    t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
     const types = { getTypeParser: () => (text: string) => text };
     const raw = new pg.Pool({ connectionString, types, options: `-c bytea_output=${format}` });
     t.after(() => raw.end());

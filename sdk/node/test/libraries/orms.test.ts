@@ -92,7 +92,8 @@ function testOrm<Tx extends Within>(name: string, { wrap, transact, nest, insert
     assert.deepEqual(await ledger(), ["a at attempt 0", "b at attempt 1"]);
   });
 
-  test(`${name}: a batch is one transaction, without savepoints`, async () => {
+  test(`${name}: a batch is one transaction, without savepoints`, async (t) => {
+    t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
     const consumer = billing(wrap(async (tx, { id }) => insert(tx, String(id))), { batchSize: 4 });
     await consumer.processBatch([1, 2, 3, 4].map((id) => ({ id })));
     assert.deepEqual(await column("SELECT count(*)::int FROM ledger GROUP BY xmin::text"), [4]);

@@ -119,7 +119,8 @@ test("redeliveries of a message without an id stay one dead letter", async () =>
   assert.deepEqual(await storedHeaders(), [null]);
 });
 
-test("each message of a batch has its span, and a run that is rolled back is not counted", async () => {
+test("each message of a batch has its span, and a run that is rolled back is not counted", async (t) => {
+  t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
   const runs = new Map<unknown, Message["id"]>();
   const consumer = () => billing(async (_, { id }) => {
     runs.set(idOf(trace.getActiveSpan()), id);

@@ -1,0 +1,118 @@
+// Outages and deadlines. A test makes a deadline pass by calling its timer.
+
+import assert from "node:assert/strict";
+import { test, type TestContext } from "node:test";
+import pg from "pg";
+import { Consumer } from "sequential-inbox";
+import { billing, book, column, connectionString, lastError, ledger, pool, until, workUntil } from "./support.js";
+
+type Interceptor = (text: string, send: () => Promise<unknown>, client: pg.PoolClient) => Promise<unknown>;
+
+/** Returns a pool whose queries pass through `intercept`. */
+function interceptedPool(t: TestContext, intercept: Interceptor): pg.Pool {
+  const intercepted = new pg.Pool({ connectionString }).on("connect", (client) => {
+    const { query } = client;
+    const replacement = (...args: [{ text?: string }]): Promise<unknown> =>
+      intercept(args[0].text ?? "", () => Reflect.apply(query, client, args), client);
+    Object.assign(client, { query: replacement });
+  });
+  t.after(() => intercepted.end());
+  return intercepted;
+}
+
+/** Returns a function that an interceptor calls to learn its statement's deadline, or to let that pass. */
+function watchDeadlines(t: TestContext): () => { ms: number; pass(): void } | undefined {
+  let last: { ms: number; pass(): void } | undefined;
+  const { setTimeout: set } = globalThis;
+  t.mock.method(globalThis, "setTimeout", (pass: () => void, ms: number) => {
+    last = { ms, pass };
+    queueMicrotask(() => (last = undefined));
+    return set(pass, ms);
+  });
+  return () => last;
+}
+
+const stored = (): Promise<unknown[]> => column("SELECT attempts FROM inbox.inbox_messages");
+
+test("a full disk uses no attempt", async () => {
+  const consumer = billing((db) => db.query("DO 'BEGIN RAISE disk_full; END'"), { maxAttempts: 1 });
+  assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["postponed", [0]]);
+});
+
+test("a handler's own write in a read-only transaction is its failure", async () => {
+  const consumer = billing((db, message) => db.query("SET TRANSACTION READ ONLY").then(() => book(db, message)));
+  assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["retry", [1]]);
+});
+
+const endings: Record<string, [(db: pg.PoolClient) => Promise<unknown>, RegExp]> = {
+  "between two queries": [
+    (db) => new Promise<void>((resolve) => db.once("end", resolve).query("SET LOCAL idle_in_transaction_session_timeout = 1")),
+    /idle-in-transaction/,
+  ],
+  "in a query whose error is swallowed": [(db) => db.query("SELECT pg_terminate_backend(pg_backend_pid())").catch(() => {}), /administrator/],
+};
+for (const [name, [end, reason]] of Object.entries(endings)) {
+  test(`the error says why the server has ended the session ${name}`, async () => {
+    assert.equal(await billing((db, message) => end(db).then(() => book(db, message))).process({ id: "m" }), "retry");
+    assert.match(await lastError(), reason);
+  });
+}
+
+test("a COMMIT that misses its deadline is not cancelled, and the next has none until one succeeds", async (t) => {
+  const [deadline, deadlines] = [watchDeadlines(t), [] as unknown[]];
+  const blocker = await pool.connect();
+  t.after(() => blocker.release(true));
+  await blocker.query(`
+    SELECT pg_advisory_lock(1);
+    CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER wait AFTER INSERT ON inbox.sequenced_message INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait()`);
+  t.after(() => pool.query("DROP FUNCTION wait CASCADE"));
+  const cancel = t.mock.method(pg.Connection.prototype as unknown as { connect(): void }, "connect");
+  const consumer = new Consumer(interceptedPool(t, async (text, send) => {
+    const timer = deadline();
+    const answer = send();
+    if (text === "COMMIT" && deadlines.push(timer?.ms) === 1) {
+      await until("EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted)");
+      cancel.mock.resetCalls();
+      timer?.pass();
+      await answer.catch(() => {});
+      deadlines.push(`${cancel.mock.callCount()} cancel requests`);
+      await blocker.query("SELECT pg_advisory_unlock(1)");
+    }
+    return answer;
+  }), "billing", book);
+  for (const id of ["first", "second"]) await consumer.put({ id });
+  assert.deepEqual(deadlines, [10_000, "0 cancel requests", undefined, 10_000]);
+});
+
+test("a poll's deadline doubles while polls miss it", async (t) => {
+  const [deadline, deadlines] = [watchDeadlines(t), [] as unknown[]];
+  const consumer = new Consumer(interceptedPool(t, (text, send, client) => {
+    const timer = deadline();
+    if (!text.includes("inbox_poll") || deadlines.push(timer?.ms) > 2) return send();
+    timer?.pass();
+    return new Promise((_, reject) => client.once("end", reject));
+  }), "billing", book, { leaseMs: 5000 });
+  for (let count = 0; count < 4; count++) await consumer.poll(1).catch(() => {});
+  assert.deepEqual(deadlines, [15_000, 30_000, 60_000, 15_000]);
+});
+
+test("a run is given back if its first message has committed as an outage began", async (t) => {
+  t.mock.method(performance, "now", () => 0);
+  let [losesReply, refusals] = [false, 0];
+  const unreliable = interceptedPool(t, async (text, send, client) => {
+    const result = refusals-- > 0 ? undefined : await send();
+    if (losesReply && text.endsWith("COMMIT")) [losesReply, refusals] = [false, 1];
+    else if (result) return result;
+    (client as unknown as pg.Client).connection.stream.destroy();
+    await new Promise<void>((resolve) => client.once("end", resolve));
+    throw new Error("the connection is lost");
+  });
+  const consumer = new Consumer(unreliable, "billing", async (db, message) => {
+    await book(db, message);
+    losesReply = message.id === "11"; // after ten fast handlers, a poll returns the last three
+  }, { batchSize: 4, leaseMs: 3_600_000 });
+  for (let id = 1; id <= 13; id++) await consumer.put({ id, context: "hot" });
+  await workUntil(consumer, 1, "count(*) = 13 FROM ledger");
+  assert.equal(new Set(await ledger()).size, 13);
+});
