@@ -221,6 +221,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_default_settings()']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_setting(text)']),
     ('internal', 'any', 'both', ARRAY['_inbox_replace_setting()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_await_standby()']),
     ('internal', 'any', 'both', ARRAY['_inbox_ring_tables()']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_row_security()']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_run(integer)']),
@@ -616,7 +617,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_note_yield(bigint, interval, boolean)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_lease_suspect(sequence_type, text, text[], text[], bigint, interval, timestamp with time zone)']),
-    ('internal', 'any', 'both', ARRAY['_inbox_count_decisions(boolean, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_answer(boolean, text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_take_message(text, text, text, bytea, text, bigint, bytea, jsonb, text)']),
@@ -1341,6 +1342,35 @@ DECLARE
 BEGIN
     EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
     RETURN old_value;
+END $$;
+-- A duplicate is only acknowledged once the synchronous standby has the original. extension/src/base/standby.rs is the
+-- twin of this file.
+
+-- Makes COMMIT wait for the synchronous standby, if the server has one. Every call that can answer "the inbox already
+-- has it" needs this, because PostgreSQL only waits if a transaction has an id and has written WAL:
+--
+--     1. A stores a message. Its COMMIT waits for the standby and is cancelled, which leaves it committed here.
+--     2. B finds a duplicate, writes nothing, commits at once, and acknowledges the message.
+--     3. The standby is promoted without it. Had B waited, the standby would have all earlier WAL, too.
+--
+-- The logical decoding message needs no table, no grant and no lock. It is rolled back, so that no consumer of a
+-- replication slot sees it: the transaction keeps its id, and has still written WAL. The setting inbox.standby spares
+-- the further duplicates of a transaction their subtransactions. Returns whether COMMIT will wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_await_standby() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('synchronous_standby_names') = '' OR pg_is_in_recovery() THEN
+        RETURN false;
+    ELSIF current_setting('inbox.standby', true) IS DISTINCT FROM pg_current_xact_id()::text THEN
+        BEGIN
+            PERFORM pg_logical_emit_message(true, 'sequential_inbox', ''::text);
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+        PERFORM set_config('inbox.standby', pg_current_xact_id()::text, true);
+    END IF;
+    RETURN true;
 END $$;
 -- Comments in the catalog.
 
@@ -7712,14 +7742,18 @@ BEGIN
 END $$;
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
--- Counts decisions as inbox_claim() and inbox_receive() do. Returns the decision.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(
+-- Every decision of a take or put passes here, also those of a batch. Counts it as inbox_claim() and inbox_receive()
+-- do, and makes the COMMIT of a duplicate wait for the standby. Returns the decision.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_answer(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
+    IF decision = 'duplicate' THEN
+        ignored := @extschema@._inbox_await_standby();
+    END IF;
     ignored := @extschema@._inbox_count(
         CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END,
         CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
@@ -7744,7 +7778,7 @@ BEGIN
     IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
         RETURN true;
     END IF;
-    decision := @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    decision := @extschema@._inbox_answer(context IS NULL, message.message_type, decision);
     RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
 
@@ -7923,6 +7957,7 @@ DECLARE
     screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
     decision    text;
 BEGIN
+    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing
     IF screened.finding = 'stored' THEN
         RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
     ELSIF screened.finding = 'new' THEN
@@ -8185,7 +8220,7 @@ BEGIN
         declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
 END $$;
 
--- Counts a decision for the selected messages, and returns the results with false for each of them.
+-- Answers with one decision for the selected messages, and returns the results with false for each of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
     declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
 RETURNS boolean[]
@@ -8193,7 +8228,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     i integer;
 BEGIN
-    PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], decision, count(*))
+    PERFORM @extschema@._inbox_answer(declared.name IS NULL, types[n], decision, count(*))
     FROM unnest(ns) AS n GROUP BY types[n];
     FOREACH i IN ARRAY ns LOOP
         results[i] := false;
@@ -8251,7 +8286,7 @@ BEGIN
             PERFORM @extschema@._inbox_accept_batch(
                 declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states,
                 plan.places);
-            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state
+            PERFORM @extschema@._inbox_answer(declared.name IS NULL, types[p.n], CASE p.state
                 WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
             FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
             FOREACH i IN ARRAY plan.ns LOOP
@@ -8865,6 +8900,7 @@ BEGIN
         PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
         RETURN true;
     END IF;
+    PERFORM @extschema@._inbox_await_standby();
     RETURN false;
 END $$;
 
@@ -8919,11 +8955,14 @@ BEGIN
     -- The type decides where the claim lives.
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
     IF @extschema@._inbox_uses_lines(declared) THEN
-        RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
+        IF @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id) THEN
+            RETURN true;
+        END IF;
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
         RETURN true;
     END IF;
+    PERFORM @extschema@._inbox_await_standby();
     RETURN false;
 END $$;
 
@@ -8948,6 +8987,9 @@ BEGIN
     END IF;
 
     claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
+    IF coalesce(cardinality(claimed), 0) < cardinality(message_ids) THEN
+        PERFORM @extschema@._inbox_await_standby();
+    END IF;
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE @extschema@._inbox_keeps_snapshot() OR EXISTS (
@@ -9100,6 +9142,7 @@ BEGIN
         decision := replace(verdict.decision, 'incoming', 'buffered');
     END IF;
     IF decision = 'duplicate' THEN
+        PERFORM @extschema@._inbox_await_standby();
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE
@@ -9405,6 +9448,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
     PERFORM @extschema@._inbox_check_content(payload, message_key, headers);
+    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_check_consumer(message_type);
         PERFORM @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
@@ -9446,6 +9490,7 @@ DECLARE
     message @extschema@.sequenced_message := opened.message;
 BEGIN
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
     IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ','))
     THEN
         PERFORM @extschema@._inbox_raise_processed_here(message_id::text);

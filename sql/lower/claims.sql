@@ -42,6 +42,7 @@ BEGIN
         PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
         RETURN true;
     END IF;
+    PERFORM @extschema@._inbox_await_standby();
     RETURN false;
 END $$;
 
@@ -95,11 +96,14 @@ BEGIN
     -- The type decides where the claim lives.
     declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
     IF @extschema@._inbox_uses_lines(declared) THEN
-        RETURN @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id);
+        IF @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id) THEN
+            RETURN true;
+        END IF;
     ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
         PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
         RETURN true;
     END IF;
+    PERFORM @extschema@._inbox_await_standby();
     RETURN false;
 END $$;
 
@@ -123,6 +127,9 @@ BEGIN
     END IF;
 
     claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
+    IF coalesce(cardinality(claimed), 0) < cardinality(message_ids) THEN
+        PERFORM @extschema@._inbox_await_standby();
+    END IF;
     FOR message IN
         SELECT new.id FROM unnest(claimed) AS new (id)
         WHERE @extschema@._inbox_keeps_snapshot() OR EXISTS (

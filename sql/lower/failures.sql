@@ -64,6 +64,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
     PERFORM @extschema@._inbox_check_content(payload, message_key, headers);
+    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_check_consumer(message_type);
         PERFORM @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
@@ -104,6 +105,7 @@ DECLARE
     message @extschema@.sequenced_message := opened.message;
 BEGIN
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
     IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ','))
     THEN
         PERFORM @extschema@._inbox_raise_processed_here(message_id::text);

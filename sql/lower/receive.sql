@@ -104,6 +104,7 @@ BEGIN
         decision := replace(verdict.decision, 'incoming', 'buffered');
     END IF;
     IF decision = 'duplicate' THEN
+        PERFORM @extschema@._inbox_await_standby();
         SELECT d.* INTO sequence_instance_id, message_id, reason, released
         FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
     ELSE

@@ -184,7 +184,7 @@ BEGIN
         declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
 END $$;
 
--- Counts a decision for the selected messages, and returns the results with false for each of them.
+-- Answers with one decision for the selected messages, and returns the results with false for each of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
     declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
 RETURNS boolean[]
@@ -192,7 +192,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     i integer;
 BEGIN
-    PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[n], decision, count(*))
+    PERFORM @extschema@._inbox_answer(declared.name IS NULL, types[n], decision, count(*))
     FROM unnest(ns) AS n GROUP BY types[n];
     FOREACH i IN ARRAY ns LOOP
         results[i] := false;
@@ -250,7 +250,7 @@ BEGIN
             PERFORM @extschema@._inbox_accept_batch(
                 declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states,
                 plan.places);
-            PERFORM @extschema@._inbox_count_decisions(declared.name IS NULL, types[p.n], CASE p.state
+            PERFORM @extschema@._inbox_answer(declared.name IS NULL, types[p.n], CASE p.state
                 WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
             FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
             FOREACH i IN ARRAY plan.ns LOOP

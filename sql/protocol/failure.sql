@@ -134,6 +134,7 @@ DECLARE
     screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
     decision    text;
 BEGIN
+    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing
     IF screened.finding = 'stored' THEN
         RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
     ELSIF screened.finding = 'new' THEN

@@ -1,13 +1,17 @@
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
--- Counts decisions as inbox_claim() and inbox_receive() do. Returns the decision.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_count_decisions(
+-- Every decision of a take or put passes here, also those of a batch. Counts it as inbox_claim() and inbox_receive()
+-- do, and makes the COMMIT of a duplicate wait for the standby. Returns the decision.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_answer(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     ignored text;     -- PERFORM would be a statement for the executor
 BEGIN
+    IF decision = 'duplicate' THEN
+        ignored := @extschema@._inbox_await_standby();
+    END IF;
     ignored := @extschema@._inbox_count(
         CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END,
         CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
@@ -32,7 +36,7 @@ BEGIN
     IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
         RETURN true;
     END IF;
-    decision := @extschema@._inbox_count_decisions(context IS NULL, message.message_type, decision);
+    decision := @extschema@._inbox_answer(context IS NULL, message.message_type, decision);
     RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
 

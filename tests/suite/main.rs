@@ -24,6 +24,7 @@ mod packing;
 mod promises;
 mod retention;
 mod shapes;
+mod standby;
 mod statistics;
 mod stored;
 mod streams;

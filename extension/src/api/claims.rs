@@ -9,6 +9,7 @@ use super::{simple_key, valid_key};
 use crate::base::call::Call;
 use crate::base::nowait::with_lock_timeout;
 use crate::base::spi::{Db, Statement};
+use crate::base::standby::await_standby;
 use crate::base::value::value;
 use crate::base::{Fast, UseSql, require};
 use crate::claims::store::{self, Arbiter, Sequenced};
@@ -103,7 +104,7 @@ impl For {
         } else {
             Counter::Duplicate
         };
-        self.count(name, counter, 1);
+        self.answer(name, counter, 1);
         is_claimed
     }
 
@@ -121,7 +122,7 @@ impl For {
             Some(false) => (Counter::Duplicate, "duplicate"),
             None => (Counter::InFlight, "in_flight"),
         };
-        self.count(name, counter, 1);
+        self.answer(name, counter, 1);
         answer
     }
 
@@ -135,7 +136,11 @@ impl For {
         valid_key(name, id).and_then(look_up).unwrap_or(false)
     }
 
-    fn count(self, name: Option<&str>, counter: Counter, number: usize) {
+    /// Every result of a claim passes here. Counts it, and makes the COMMIT of a duplicate wait for the standby.
+    fn answer(self, name: Option<&str>, counter: Counter, number: usize) {
+        if matches!(counter, Counter::Duplicate) && number > 0 {
+            await_standby();
+        }
         let kind = match self {
             Self::Consumer => Kind::Consumer,
             Self::Instance(_) => Kind::Sequence,
@@ -168,8 +173,8 @@ pub fn claim_batch_in_sql<'a>(
 /// Counts the results of a batch, and returns them.
 pub fn counted_batch(consumer: Option<&str>, results: Vec<bool>) -> Vec<bool> {
     let claimed = results.iter().filter(|is_claimed| **is_claimed).count();
-    For::Consumer.count(consumer, Counter::Claimed, claimed);
-    For::Consumer.count(consumer, Counter::Duplicate, results.len() - claimed);
+    For::Consumer.answer(consumer, Counter::Claimed, claimed);
+    For::Consumer.answer(consumer, Counter::Duplicate, results.len() - claimed);
     results
 }
 

@@ -8,6 +8,7 @@ pub mod report;
 mod session;
 pub mod shape;
 pub mod spi;
+pub mod standby;
 pub mod tables;
 pub mod value;
 

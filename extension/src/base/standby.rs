@@ -1,0 +1,30 @@
+//! The twin of `sql/base/standby.sql`, which explains why a duplicate waits for the synchronous standby.
+
+use pgrx::pg_sys;
+
+/// Makes COMMIT wait for the synchronous standby, if the server has one.
+pub fn await_standby() {
+    if !has_synchronous_standby() {
+        return;
+    }
+    let mut content = [0u8];
+    // SAFETY: a primary may write WAL in a transaction. `content` lives until the record is inserted, and replay
+    // ignores a record of this kind.
+    unsafe {
+        pg_sys::GetTopTransactionId();
+        if pg_sys::XactLastRecEnd == 0 {
+            pg_sys::XLogBeginInsert();
+            pg_sys::XLogRegisterData(content.as_mut_ptr().cast(), 1);
+            pg_sys::XLogInsert(pg_sys::RmgrIds::RM_XLOG_ID as u8, pg_sys::XLOG_NOOP as u8);
+        }
+    }
+}
+
+/// A standby often has the setting of its primary, but cannot write WAL.
+fn has_synchronous_standby() -> bool {
+    // SAFETY: reads the state of this backend. The setting is null or NUL-terminated.
+    unsafe {
+        let names = pg_sys::SyncRepStandbyNames;
+        !names.is_null() && *names != 0 && !pg_sys::RecoveryInProgress()
+    }
+}
