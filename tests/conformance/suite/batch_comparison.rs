@@ -3,7 +3,7 @@
 
 use std::env;
 
-use crate::{driver::Trait, message::Message, run::Run};
+use crate::{contention::Rival, driver::Trait, message::Message, run::Run};
 
 /// A handler meets its fault at every call, because a batch may call it more often.
 const FAULTS: [&str; 12] = [
@@ -20,6 +20,9 @@ const FAULTS: [&str; 12] = [
     "wrapped_postpone",
     "disconnect",
 ];
+
+/// These handlers update a row that another service holds. The last two catch the errors of that update.
+const CONTENTION: [&str; 3] = ["contended", "contended_caught", "contended_at_commit"];
 
 /// SplitMix64.
 struct Dice(u64);
@@ -86,7 +89,8 @@ fn state(run: &mut Run, consumer: &str) -> Vec<String> {
            ) || ARRAY(
                SELECT 'stored ' || (CASE WHEN m.invalid IS NULL THEN m.idempotence_id END, v.status, m.attempts,
                    m.payload, m.is_tombstone, m.message_key, m.headers)::text
-               FROM inbox.inbox_messages v JOIN inbox.sequenced_message m USING (id) WHERE v.name = '{consumer}' ORDER BY 1)"#
+               FROM inbox.inbox_messages v JOIN inbox.sequenced_message m USING (id) WHERE v.name = '{consumer}' ORDER BY 1
+           ) || ARRAY(SELECT 'total ' || n FROM total)"#
     ));
     lines.iter().map(|it| it.replace(consumer, "")).collect()
 }
@@ -98,10 +102,14 @@ fn play(run: &mut Run, ordering: &str, seed: u64, is_batch: bool) -> Vec<String>
     let messages = deliveries(dice, consumer, ordering);
     let faults = FAULTS.len() - usize::from(run.example.has(Trait::OneConnection));
     for _ in 0..dice.below(3) {
+        run.plan_always(&messages[dice.below(4)], CONTENTION[dice.below(3)]);
+    }
+    for _ in 0..dice.below(3) {
         // Only the first four are sure to be in a batch.
         run.plan_always(&messages[dice.below(4)], FAULTS[dice.below(faults)]);
     }
 
+    let _rival = Rival::start(&run.database);
     let mut seen = Vec::new();
     for message in &messages {
         let is_text = message.payload.is_some() && dice.below(2) == 0;

@@ -1,12 +1,16 @@
-//! The cases for batches. Each uses a new consumer, whose first four messages share a transaction on any machine.
+//! The cases for batches. Each uses a new consumer, whose first four messages start as a batch.
+//!
+//! A busy machine can make any handler slow, which rightly fails its batch. A case that needs a whole batch therefore
+//! repeats until it has had one.
 
 use std::thread;
 
 use inbox_test_support::wait_for;
 
 use crate::{
+    contention::Rival,
     driver::Example,
-    message::{Message, line},
+    message::{Message, line, step},
     run::Run,
     server::Edition,
     work::{self, CONSUMER, HANDLERS, first, store, until, until_waiting},
@@ -22,6 +26,14 @@ fn for_new_consumer(kind: &str, name: &str, count: usize) -> Vec<Message> {
     line(&format!("{name}.{kind}"), name, count)
 }
 
+/// Plays rounds with a new name each, until one returns true.
+fn repeat_until(what: &str, name: &str, mut round: impl FnMut(&str) -> bool) {
+    let mut numbers = 0..;
+    wait_for(what, || {
+        round(&format!("{name}-{}", numbers.next()?)).then_some(())
+    });
+}
+
 /// Returns how many effects each transaction has had, in their order.
 fn transaction_sizes(run: &mut Run) -> Vec<i64> {
     run.value("SELECT ARRAY(SELECT count(*) FROM effect GROUP BY transaction ORDER BY min(entry))")
@@ -32,13 +44,16 @@ fn largest_transaction(run: &mut Run) -> i64 {
 }
 
 pub fn messages_share_a_transaction_in_order(run: &mut Run, kind: &str) {
-    let messages = for_new_consumer(kind, "shared", 3);
-    let outcomes = run.deliver_batch(&[2, 0, 2, 1].map(|it| messages[it].clone()));
-    assert_eq!(outcomes, [PROCESSED, PROCESSED, "not_taken", PROCESSED]);
-    assert_eq!(transaction_sizes(run), [3], "effects in each transaction");
-    let order: Vec<String> = run.value("SELECT array_agg(id ORDER BY entry) FROM effect");
-    assert_eq!(order, ["shared/3", "shared/1", "shared/2"]);
-    run.expect_effects(&messages);
+    repeat_until("three effects in one transaction", "shared", |name| {
+        let messages = for_new_consumer(kind, name, 3);
+        let outcomes = run.deliver_batch(&[2, 0, 2, 1].map(|it| messages[it].clone()));
+        assert_eq!(outcomes, [PROCESSED, PROCESSED, "not_taken", PROCESSED]);
+        let order: Vec<String> = run.value("SELECT array_agg(id ORDER BY entry) FROM effect");
+        assert_eq!(order, [3, 1, 2].map(|it| format!("{name}/{it}")));
+        let is_shared = transaction_sizes(run) == [3];
+        run.expect_effects(&messages);
+        is_shared
+    });
 }
 
 /// The second handler writes through the connection of the first.
@@ -52,10 +67,15 @@ pub fn each_connection_is_revoked_when_its_handler_ends(run: &mut Run, kind: &st
 /// A message that fails only in the batch uses no attempt.
 pub fn a_failure_is_not_recorded_from_a_batch(run: &mut Run, kind: &str) {
     for fault in ["raise", "sql_error", "deferred", "swallow", "permanent"] {
-        let messages = for_new_consumer(kind, &format!("once-{fault}"), 4);
-        run.plan(&messages[2], fault, 1);
-        assert_eq!(run.deliver_batch(&messages), [PROCESSED; 4], "{fault}");
-        run.expect_effects(&messages);
+        let what = format!("a batch in which `{fault}` uses no attempt");
+        repeat_until(&what, &format!("once-{fault}"), |name| {
+            let messages = for_new_consumer(kind, name, 4);
+            run.plan(&messages[2], fault, 1);
+            let is_unrecorded = run.deliver_batch(&messages) == [PROCESSED; 4];
+            run.execute("SELECT inbox.inbox_retry(id) FROM inbox.inbox_messages");
+            run.expect(&messages[0].consumer, &messages);
+            is_unrecorded
+        });
     }
 }
 
@@ -107,6 +127,90 @@ pub fn a_batch_does_not_wait_for_a_lock(run: &mut Run, kind: &str) {
     run.expect_effects(&messages);
 }
 
+/// In a batch, the update meets the `lock_timeout`, and nobody but its own code sees that error.
+pub fn a_swallowed_lock_timeout_loses_no_write(run: &mut Run, kind: &str) {
+    for fault in ["contended_caught", "contended_at_commit"] {
+        let messages = for_new_consumer(kind, fault, 4);
+        run.plan(&messages[0], fault, i32::MAX);
+        let _rival = Rival::start(&run.database);
+        assert_eq!(run.deliver_batch(&messages), [PROCESSED; 4], "{fault}");
+        let total: i32 = run.value("SELECT n FROM total");
+        assert_eq!(total, 1, "updates of a processed message with `{fault}`");
+        run.expect_effects(&messages);
+    }
+}
+
+/// The slow handler runs twice, and the last one only once, because the batch has ended before it.
+pub fn the_first_slow_handler_ends_its_batch(run: &mut Run, kind: &str) {
+    let messages = for_new_consumer(kind, "slow-handler", 4);
+    run.plan(&messages[0], "slow", i32::MAX);
+    run.plan_always(&messages[3], "none");
+    assert_eq!(run.deliver_batch(&messages), [PROCESSED; 4]);
+    assert_eq!(transaction_sizes(run), [1; 4]);
+    run.expect_calls(3);
+    run.expect_effects(&messages);
+}
+
+/// The server ends a batch whose handler waits outside of it, for example for one of the batch's own locks.
+pub fn a_batch_cannot_stay_idle(example: Example, edition: Edition) {
+    let run = &mut Run::with(edition.database(), example, BATCHES);
+    let role = format!("ALTER ROLE service IN DATABASE {}", run.database.name());
+    for (own, in_a_batch) in [("0", "2s"), ("1min", "2s"), ("1900ms", "1900ms")] {
+        run.insist("drain", &first("none"));
+        run.execute(&format!(
+            "{role} SET idle_in_transaction_session_timeout = '{own}'"
+        ));
+        run.kill_connections();
+        repeat_until("a batch", &format!("idle-{own}"), |name| {
+            let messages = for_new_consumer("plain", name, 5);
+            messages[..4].iter().for_each(|it| run.insist("queue", it));
+            // Its pool can still have dead connections.
+            run.answer("deliver_batch", &messages[0]);
+            let is_batch = transaction_sizes(run) == [4];
+            run.deliver(&messages);
+            run.settle(&messages[0].consumer);
+            let limits: Vec<String> =
+                run.value("SELECT array_agg(idle_limit ORDER BY id) FROM effect");
+            run.expect_effects(&messages);
+            assert!(
+                !is_batch || limits == [in_a_batch, in_a_batch, in_a_batch, in_a_batch, own],
+                "with the role's idle_in_transaction_session_timeout of {own}, a batch and the next message had {limits:?}"
+            );
+            is_batch
+        });
+    }
+}
+
+/// These messages are early, so no handler runs, and only their size can keep them apart.
+pub fn a_batch_has_a_limit_in_bytes(run: &mut Run, _: &str) {
+    run.execute(
+        "CREATE TABLE writer (transaction xid8);
+         CREATE FUNCTION note_writer() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+             AS 'BEGIN INSERT INTO public.writer VALUES (pg_current_xact_id()); RETURN NULL; END';
+         CREATE TRIGGER note_writer AFTER INSERT ON inbox.sequenced_message
+             FOR EACH ROW EXECUTE FUNCTION note_writer()",
+    );
+    for (size, transactions) in [(1, 1), (1_100_000, 4)] {
+        let consumer = format!("bytes-{size}");
+        run.execute(&format!(
+            "SELECT inbox.inbox_declare_sequence('{consumer}', ordering => 'position')"
+        ));
+        let messages = [2, 3, 4, 5].map(|position| Message {
+            position: Some(position),
+            payload: Some(vec![b'x'; size]),
+            ..step(&consumer, "early", position)
+        });
+        assert_eq!(run.deliver_batch(&messages), ["not_taken"; 4]);
+        let found: i64 = run.value("SELECT count(DISTINCT transaction) FROM writer");
+        assert_eq!(
+            found, transactions,
+            "transactions for four payloads of {size} bytes"
+        );
+        run.execute("SELECT inbox.inbox_reset(); DELETE FROM writer");
+    }
+    run.execute("DROP FUNCTION note_writer CASCADE");
+}
+
 pub fn few_messages_go_one_by_one(run: &mut Run, kind: &str) {
     let messages = for_new_consumer(kind, "few", 3);
     assert_eq!(run.deliver_batch(&messages), [PROCESSED; 3]);
@@ -115,45 +219,61 @@ pub fn few_messages_go_one_by_one(run: &mut Run, kind: &str) {
 }
 
 pub fn the_size_shrinks_after_a_slow_batch_or_a_failure(run: &mut Run, kind: &str) {
-    let slow = for_new_consumer(kind, "slow", 8);
-    run.slow_down_transactions(0.3);
-    run.deliver_batch(&slow[..4]);
-    run.slow_down_transactions(0.0);
-    run.deliver_batch(&slow[4..]);
-    assert_eq!(transaction_sizes(run), [4, 1, 1, 1, 1], "a slow batch");
-    run.expect_effects(&slow);
+    repeat_until("a slow batch", "slow", |name| {
+        let slow = for_new_consumer(kind, name, 8);
+        run.plan(&slow[0], "slow_at_commit", 1);
+        run.deliver_batch(&slow[..4]);
+        run.deliver_batch(&slow[4..]);
+        let sizes = transaction_sizes(run);
+        assert!(sizes.ends_with(&[1; 4]), "after a slow batch: {sizes:?}");
+        run.expect_effects(&slow);
+        sizes[0] == 4
+    });
 
     let failing = for_new_consumer(kind, "failing", 8);
-    run.plan(&failing[0], "deferred", 1);
+    run.plan(&failing[0], "sql_error", 1);
     run.deliver_batch(&failing[..4]);
     run.deliver_batch(&failing[4..]);
     assert_eq!(transaction_sizes(run), [1; 8], "after a failed batch");
     run.expect_effects(&failing);
 }
 
-/// A slow machine needs more rounds.
 pub fn the_size_grows(example: Example, edition: Edition) {
     let run = &mut Run::with(edition.database(), example, BATCHES);
-    let mut rounds = 0..;
-    wait_for("a batch of more than four", || {
-        let messages = line("plain", &format!("round-{}", rounds.next()?), 12);
+    repeat_until("a batch of more than four", "round", |name| {
+        let messages = line("plain", name, 12);
         run.deliver_batch(&messages);
         let has_grown = largest_transaction(run) > 4;
         run.expect_effects(&messages);
-        has_grown.then_some(())
+        has_grown
     });
 }
 
-/// Lets the workers drain lines until they do so in batches. A slow machine needs more rounds.
-fn drain_a_hot_context(run: &mut Run, name: &str) {
-    let mut rounds = 0..;
-    wait_for("a hot context to drain in batches", || {
-        let messages = line(CONSUMER, &format!("{name}-{}", rounds.next()?), 40);
+/// The handler fails whenever it shares its transaction. Each such batch leaves a gap in the entries.
+pub fn batches_that_keep_failing_are_seldom_tried(example: Example, edition: Edition) {
+    const WARNING: &str = "batches keep failing";
+    let run = &mut Run::with(edition.database(), example, BATCHES);
+    run.execute("CREATE UNIQUE INDEX ON effect (transaction)");
+    repeat_until("a warning that batches keep failing", "unfit", |name| {
+        run.deliver_batch(&line("plain", name, 40));
+        run.driver.process.log().contains(WARNING)
+    });
+    let gaps = "SELECT max(entry) - count(*) FROM effect";
+    let before: i64 = run.value(gaps);
+    run.deliver_batch(&line("plain", "later", 300));
+    assert_eq!(run.value::<i64>(gaps), before, "it has tried another batch");
+    assert_eq!(run.driver.process.log().matches(WARNING).count(), 1);
+}
+
+/// Lets the workers drain lines until they do so in batches.
+pub fn drain_a_hot_context(run: &mut Run, name: &str) {
+    repeat_until("a hot context to drain in batches", name, |name| {
+        let messages = line(CONSUMER, name, 40);
         store(run, &messages, 0);
         until(run, "SELECT count(*) = 40 FROM effect");
         let has_batches = largest_transaction(run) >= 4;
         run.expect_effects(&messages);
-        has_batches.then_some(())
+        has_batches
     });
 }
 

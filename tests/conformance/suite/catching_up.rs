@@ -1,6 +1,6 @@
 //! The cases in which due messages must run, although something else keeps the workers busy or away.
 
-use std::{slice, thread, time::Instant};
+use std::{thread, time::Instant};
 
 use inbox_test_support::wait_for;
 
@@ -198,28 +198,27 @@ pub fn the_reader_yields_to_busy_workers(example: Example, edition: Edition) {
     assert!(has_yielded, "the reader stores faster than workers drain");
 }
 
-/// It is false only while all three workers are held by handlers that have outlived their lease.
+/// Beside an overdue handler, it is true only while other messages finish.
 pub fn says_whether_its_workers_are_alive(run: &mut Run) {
     let idle = steps("idle.plain", "none")[0].clone();
     assert_eq!(run.outcome("alive", &idle), "false", "without workers");
-    let messages = firsts("hanging", 3);
-    let becomes = |run: &mut Run, answer: &str| {
-        wait_for(&format!("`alive` to be {answer}"), || {
-            (run.outcome("alive", &messages[0]) == answer).then_some(())
-        });
-    };
-    becomes(run, "true");
-    work::hang(run, &messages);
-    store(run, &messages[..2], 0);
-    until_waiting(run, HANDLERS, 2);
-    until(
-        run,
-        "SELECT max(leased_until) < now() - interval '1 s' FROM inbox.sequenced_message",
-    );
-    assert_eq!(run.outcome("alive", &messages[0]), "true", "one is idle");
-    store(run, slice::from_ref(&messages[2]), 0);
-    becomes(run, "false");
+    let hanging = [first("hanging")];
+    let is_alive = |run: &mut Run| run.outcome("alive", &hanging[0]) == "true";
+    run.wait_for("`alive` to be true", is_alive);
+    work::hang(run, &hanging);
+    store(run, &hanging, 0);
+    until_waiting(run, HANDLERS, 1);
+    run.wait_for("`alive` to be false", |run| !is_alive(run));
+
+    let mut rounds = 0..;
+    wait_for("`alive` to be true after another message", || {
+        let healthy = [first(&format!("healthy-beside-{}", rounds.next()?))];
+        store(run, &healthy, 0);
+        work::expect(run, &healthy);
+        is_alive(run).then_some(())
+    });
+    run.wait_for("`alive` to be false again", |run| !is_alive(run));
     work::unlock(run, HANDLERS);
-    becomes(run, "true");
-    work::expect(run, &messages);
+    run.wait_for("`alive` to be true again", is_alive);
+    work::expect(run, &hanging);
 }

@@ -84,6 +84,17 @@ pub fn work_fails_without_an_inbox(example: Example, edition: Edition) {
     expect_failure("`work` with an empty schema");
 }
 
+pub fn work_fails_without_the_privilege_to_poll(example: Example, edition: Edition) {
+    let run = &mut Run::new(example, edition, cluster().port());
+    run.execute("REVOKE EXECUTE ON FUNCTION inbox.inbox_poll FROM service");
+    let process = &mut run.driver.process;
+    process.ask(&format!("work {}", first("none").encode()));
+    assert!(
+        !process.succeeds_after("a poll that has raised 42501"),
+        "the driver's status is 0"
+    );
+}
+
 pub fn a_second_signal_ends_the_process(example: Example, edition: Edition) {
     let run = &mut Run::new(example, edition, cluster().port());
     let stalled = [first("stalled")];

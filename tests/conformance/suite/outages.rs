@@ -70,40 +70,39 @@ pub fn put_repeats_on_another_connection(run: &mut Run, consumer: &str) {
     run.interruptions = 0;
 }
 
-/// The server drops the handlers' connections, and then each one that writes to the inbox, until the leases have expired.
-pub fn gives_messages_back_after_an_outage(run: &mut Run) {
-    run.execute(
-        "CREATE TABLE outage (); CREATE TABLE suspect (id text); CREATE SEQUENCE dropped;
-         CREATE FUNCTION watch() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
-         BEGIN
-             PERFORM nextval('public.dropped'), public.disconnect() FROM public.outage;
-             INSERT INTO public.suspect SELECT NEW.idempotence_id WHERE NEW.leased_alone;
-             RETURN NULL;
-         END $$;
-         CREATE TRIGGER watch AFTER UPDATE ON inbox.sequenced_message FOR EACH ROW EXECUTE FUNCTION watch()",
-    );
-    let messages = ["outage-1", "outage-2", "outage-3"].map(first);
-    work::hang(run, &messages);
-    store(run, &messages, 0);
-    until_waiting(run, HANDLERS, 3);
-    run.execute("INSERT INTO outage DEFAULT VALUES");
-    run.execute(
-        "SELECT pg_terminate_backend(pid, 120000) FROM pg_stat_activity
-         WHERE datname = current_database() AND wait_event = 'advisory'",
-    );
-    work::unlock(run, HANDLERS);
+/// The worker's connection falls silent after the handler, so the client cannot know what became of the message.
+pub fn a_missed_deadline_uses_no_attempt(example: Example, edition: Edition) {
+    let relay = Relay::start(cluster().port());
+    let run = &mut Run::new(example, edition, relay.port);
+    let message = [first("silenced")];
+    relay.silence_at("inbox_done");
+    work::start(run, "work");
+    store(run, &message, 0);
     until(
         run,
-        "SELECT max(leased_until) < now() FROM inbox.sequenced_message",
+        "EXISTS (SELECT FROM effect UNION ALL SELECT FROM inbox.inbox_messages WHERE attempts > 0)",
     );
-    // On a slow machine, the leases can expire before each worker has noticed the outage.
-    until(run, "SELECT last_value >= 6 FROM dropped");
-    run.execute("DELETE FROM outage");
+    assert!(relay.has_silenced());
+    run.demand(
+        "a deadline must not count against the message",
+        "SELECT sum(attempts) = 0 FROM effect",
+    );
+    run.expect_effects(&message);
+}
 
-    work::expect(run, &messages);
-    let suspects: i64 = run.value("SELECT count(*) FROM suspect");
-    assert_eq!(suspects, 0, "messages were delivered alone");
-    run.execute("DROP TRIGGER watch ON inbox.sequenced_message");
+/// As over a slow link, each poll that finds the message takes longer than the first deadline of 15 seconds.
+pub fn a_slow_poll_succeeds(example: Example, edition: Edition) {
+    let run = &mut Run::new(example, edition, cluster().port());
+    run.execute(
+        "CREATE FUNCTION slow_poll() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(15.5); RETURN NULL; END';
+         CREATE TRIGGER slow_poll AFTER UPDATE ON inbox.sequenced_message FOR EACH ROW
+             WHEN (OLD.leased_until IS NULL AND NEW.leased_until IS NOT NULL) EXECUTE FUNCTION slow_poll()",
+    );
+    let message = [first("slow-poll")];
+    store(run, &message, 0);
+    work::start(run, "work");
+    until(run, "EXISTS (SELECT FROM effect)");
+    run.expect_effects(&message);
 }
 
 /// One handler hangs in a statement, and one outside the database.

@@ -2,6 +2,7 @@
 
 use crate::{
     driver::Example,
+    leases,
     message::{Message, steps},
     run::Run,
     server::{Edition, cluster},
@@ -120,6 +121,32 @@ pub fn workers_survive_a_failure_that_is_not_recorded(run: &mut Run) {
     work::expect(run, &message);
 }
 
+/// The handler fails at each call, and the failure cannot be recorded. Each round is an outage, and none a crash.
+pub fn a_full_disk_makes_no_suspect(run: &mut Run) {
+    let message = [first("refused-full-disk")];
+    run.plan(&message[0], "raise", i32::MAX);
+    refuse(run, "failure", "full_disk");
+    leases::watch(run);
+    store(run, &message, 0);
+    work::until(run, "SELECT last_value >= 4 FROM calls");
+    run.execute("DELETE FROM fault");
+    work::until(run, "EXISTS (SELECT FROM effect)");
+    accept(run);
+    run.expect_effects(&message);
+    leases::expect_no_suspect(run);
+}
+
+pub fn a_full_disk_uses_no_attempt(run: &mut Run, consumer: &str) {
+    let messages = steps(consumer, "full-disk");
+    run.plan(&messages[0], "disk_full", 1);
+    run.outcome("deliver", &messages[0]);
+    run.demand(
+        "the message must be stored, without a used attempt",
+        "SELECT attempts = 0 FROM inbox.inbox_messages",
+    );
+    run.expect(consumer, &messages[..1]);
+}
+
 /// More than a pool has connections.
 const REPEATS: usize = 30;
 
@@ -136,6 +163,11 @@ pub fn process_and_put_leave_a_demoted_primary(example: Example, edition: Editio
             expect_error(run, command, &message[0], "the database is read-only");
             count_in_server_log(run, work::READ_ONLY) > refusals
         });
+        let refusals = count_in_server_log(run, work::READ_ONLY) - refusals;
+        assert!(
+            refusals <= 3,
+            "one `{command}` has met 25006 {refusals} times"
+        );
         work::promote(run);
         assert!(
             (0..REPEATS).any(|_| run.answer(command, &message[0]).starts_with("ok")),

@@ -1,7 +1,7 @@
 -- Makes the inbox fail when it writes a message whose id begins with "refused".
 --
 --     what   'failure' (also a postponement), 'lease', 'arrival' (any other write), or 'everything'
---     how    with an 'error' of the statement, with one at 'commit', or by a 'disconnect'
+--     how    with an 'error' of the statement, with one at 'commit', by a 'disconnect', or with a 'full_disk'
 CREATE TABLE refusal (what text, how text);
 CREATE SEQUENCE refusals MINVALUE 0;
 
@@ -15,13 +15,15 @@ BEGIN
         PERFORM nextval('refusals');
         IF how = 'disconnect' THEN
             PERFORM disconnect();
+        ELSIF how = 'full_disk' THEN
+            RAISE disk_full;
         END IF;
-        RAISE disk_full;
+        RAISE system_error;
     END IF;
     RETURN NULL;
 END $$;
 
 CREATE TRIGGER refuse AFTER INSERT OR UPDATE ON inbox.sequenced_message
-    FOR EACH ROW WHEN (NEW.idempotence_id LIKE 'refused%') EXECUTE FUNCTION refuse('error', 'disconnect');
+    FOR EACH ROW WHEN (NEW.idempotence_id LIKE 'refused%') EXECUTE FUNCTION refuse('error', 'disconnect', 'full_disk');
 CREATE CONSTRAINT TRIGGER refuse_commit AFTER INSERT OR UPDATE ON inbox.sequenced_message INITIALLY DEFERRED
     FOR EACH ROW WHEN (NEW.idempotence_id LIKE 'refused%') EXECUTE FUNCTION refuse('commit');

@@ -4,7 +4,7 @@ use std::{
     io::{self, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     thread,
@@ -15,6 +15,20 @@ struct State {
     connections: AtomicUsize,
     /// Of the connections with a lower number, the next one that sends something falls silent.
     doomed_below: AtomicUsize,
+    /// So does the next one that sends this text.
+    doomed_text: Mutex<Option<&'static str>>,
+}
+
+impl State {
+    fn take_the_doom(&self, number: usize, sent: &[u8]) -> bool {
+        let is_sent = |it: &mut &str| sent.windows(it.len()).any(|part| part == it.as_bytes());
+        let is_below = |below| (number < below).then_some(0);
+        self.doomed_text.lock().unwrap().take_if(is_sent).is_some()
+            || self
+                .doomed_below
+                .fetch_update(SeqCst, SeqCst, is_below)
+                .is_ok()
+    }
 }
 
 pub struct Relay {
@@ -47,8 +61,14 @@ impl Relay {
         self.state.doomed_below.store(open, SeqCst);
     }
 
+    /// Silences the next connection that sends this text, before the server gets it.
+    pub fn silence_at(&self, text: &'static str) {
+        *self.state.doomed_text.lock().unwrap() = Some(text);
+    }
+
     pub fn has_silenced(&self) -> bool {
         self.state.doomed_below.load(SeqCst) == 0
+            && self.state.doomed_text.lock().unwrap().is_none()
     }
 }
 
@@ -66,12 +86,7 @@ fn serve(mut client: &TcpStream, server_port: u16, number: usize, state: &State)
         });
         let mut buffer = [0; 8192];
         while let Ok(length @ 1..) = client.read(&mut buffer) {
-            let take_the_doom = |below| (number < below).then_some(0);
-            if state
-                .doomed_below
-                .fetch_update(SeqCst, SeqCst, take_the_doom)
-                .is_ok()
-            {
+            if state.take_the_doom(number, &buffer[..length]) {
                 is_silent.store(true, SeqCst);
                 server.shutdown(Shutdown::Both)?;
                 return io::copy(&mut client, &mut io::sink()).map(drop);

@@ -14,13 +14,13 @@ use crate::{
     batches::{self, BATCHES},
     cases, catching_up, complete,
     driver::{Example, Trait, Trait::*},
-    handlers, lifecycle,
+    handlers, leases, lifecycle,
     message::CONSUMERS,
     outages, polls, refusals,
     report::{MANUAL, Report},
     run::Run,
     server::{Edition, cluster},
-    upgrades, values, work,
+    standby, upgrades, values, work,
 };
 
 /// A case that fails, or that ends the shared process, leaves a new process and a new database to the next one.
@@ -94,6 +94,7 @@ const CASES: &[Case] = cases! {
     9: Work(catching_up::postponed_messages_let_others_run);
     10: Calls(cases::invalid_messages, ALL);
     10: Calls(complete::cancelled_take, TWO) if Complete;
+    10: Calls(refusals::a_full_disk_uses_no_attempt, TWO) if Complete;
     11: Calls(complete::error_has_its_causes, ONE) if Complete;
     11: Calls(complete::error_keeps_its_characters, ONE) if Complete;
     11: Work(work::error_text_in_another_encoding);
@@ -127,6 +128,7 @@ const CASES: &[Case] = cases! {
     19: Own(catching_up::the_poll_interval_lets_the_database_sleep);
     20: Work(catching_up::fresh_messages_run_between_suspects);
     20: Own(catching_up::one_suspect_at_a_time_in_a_process);
+    20: Own(leases::gives_a_suspect_back_while_a_poll_hangs);
     20: Work(work::nothing_starts_beside_an_alone_message_for_one_lease);
     21: Work(work::a_handler_that_outlives_its_session_is_not_started_again);
     21: Own(catching_up::one_id_runs_under_two_types_at_once);
@@ -139,30 +141,42 @@ const CASES: &[Case] = cases! {
     24: Own(refusals::process_and_put_leave_a_demoted_primary);
     24: Calls(cases::killed_idle_connections, ONE);
     25: Own(lifecycle::work_fails_without_an_inbox);
+    25: Own(lifecycle::work_fails_without_the_privilege_to_poll);
     26: Own(lifecycle::a_second_signal_ends_the_process) if Signals;
     26: Own(lifecycle::works_in_a_thread) if Fork;
     26: Work(work::a_forked_child_ends_at_sigterm) if Fork;
     26: Work(work::gives_polled_messages_back_at_sigterm);
     27: Own(lifecycle::installs_into_any_schema_and_keeps_a_newer_inbox);
     28: Own(outages::a_silent_connection_is_replaced);
+    28: Own(outages::a_missed_deadline_uses_no_attempt);
+    28: Own(outages::a_slow_poll_succeeds);
     29: Calls(outages::put_repeats_on_another_connection, ONE) if Complete;
-    30: Work(outages::gives_messages_back_after_an_outage);
+    30: Work(leases::gives_messages_back_after_an_outage);
+    30: Work(refusals::a_full_disk_makes_no_suspect);
+    30: Quick(leases::gives_back_the_run_behind_an_unnoticed_commit) if Batches;
     31: Quick(catching_up::the_reader_yields_to_busy_workers);
     32: Own(outages::the_shutdown_timeout_gives_messages_back);
     33: Work(catching_up::says_whether_its_workers_are_alive);
     34: Calls(batches::messages_share_a_transaction_in_order, PLAIN) if Batches;
     34: Calls(batches::each_connection_is_revoked_when_its_handler_ends, PLAIN) if Batches && EscapingConnection;
     34: Calls(batches::no_handler_runs_after_the_transaction_has_ended, PLAIN) if Batches;
+    34: Calls(batches::a_batch_has_a_limit_in_bytes, PLAIN) if AdaptiveBatches;
     35: Calls(batches::a_failure_is_not_recorded_from_a_batch, PLAIN) if AdaptiveBatches;
     35: Calls(batches::only_the_guilty_message_fails, PLAIN) if Batches;
     35: Calls(batch_comparison::a_batch_leaves_what_single_messages_leave, ALL) if Batches;
-    36: Calls(batches::a_batch_does_not_wait_for_a_lock, PLAIN) if Batches;
+    36: Calls(batches::a_batch_does_not_wait_for_a_lock, PLAIN) if AdaptiveBatches;
+    36: Own(batches::a_batch_cannot_stay_idle) if AdaptiveBatches;
     37: Calls(batches::few_messages_go_one_by_one, PLAIN) if AdaptiveBatches;
     37: Calls(batches::the_size_shrinks_after_a_slow_batch_or_a_failure, PLAIN) if AdaptiveBatches;
     37: Quick(batches::the_size_grows) if AdaptiveBatches;
+    37: Quick(batches::batches_that_keep_failing_are_seldom_tried) if AdaptiveBatches;
     38: Quick(batches::workers_use_batches) if Batches;
     39: Calls(upgrades::install_asks_for_the_version_first, PLAIN) if Complete;
     39: Own(upgrades::install_tries_again);
+    40: Own(standby::calls_wait_for_the_standby);
+    40: Own(standby::the_shutdown_timeout_cancels_no_commit);
+    41: Calls(batches::a_swallowed_lock_timeout_loses_no_write, PLAIN) if Batches;
+    41: Calls(batches::the_first_slow_handler_ends_its_batch, PLAIN) if AdaptiveBatches;
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.

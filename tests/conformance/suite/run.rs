@@ -203,7 +203,7 @@ impl Run {
             .unwrap();
     }
 
-    /// Makes the first handler of each transaction take this long.
+    /// Makes each transaction with an effect take this long.
     pub fn slow_down_transactions(&mut self, seconds: f64) {
         self.execute(&format!(
             "DELETE FROM slowness; INSERT INTO slowness VALUES ({seconds})"

@@ -20,7 +20,7 @@ const LEASE: Duration = Duration::from_secs(5);
 /// The advisory lock for which the fault `hang` waits.
 pub const HANDLERS: i32 = 1;
 /// The one for which a poll waits when it has leased a message of a context `late…`.
-const POLLS: i32 = 2;
+pub const POLLS: i32 = 2;
 
 pub fn prepare(database: &Database) {
     database.execute(&format!(
