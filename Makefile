@@ -11,12 +11,12 @@ export PG
 endif
 export STREAM SEQUENCE ORDER SEED MINUTES DURATION CONSUMERS ARGS MAJORS TO ADVISORIES CITUS_PG_CONFIG DRIVER TRAITS
 
-# Gives a command the Postgres that `make setup` has found.
+# Gives a command the private Postgres of `make setup`.
 SHELL := bash
 with_postgres := . scripts/lib/common.sh && load_setup &&
 
 .DEFAULT_GOAL := help
-.PHONY: help setup install uninstall all demo console quick check test test-all test-python test-node test-spring test-console
+.PHONY: help setup private-install install uninstall all demo console quick check test test-all test-python test-node test-spring test-console
 .PHONY: test-services test-tools fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
 .PHONY: release check-release package check-package dist check-dist check-publish sbom deny
@@ -28,13 +28,17 @@ help: ## list the targets
 setup:
 	@scripts/setup/postgres.sh
 
-install: setup ## build the extension and install it into Postgres
+private-install: setup ## build the extension and install it into this checkout's own Postgres
 	@scripts/install-extension.sh release
+
+install: setup ## build the extension and install it into the system's Postgres
+	@scripts/install-extension.sh release /
 
 uninstall: setup ## remove it
 	@scripts/uninstall-extension.sh
 
-demo: install ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.json)
+demo: setup ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.json)
+	@scripts/install-extension.sh dev
 	@$(with_postgres) cargo run --quiet --package sequential-inbox-demo
 
 console: setup ## see what is stuck: the operators' web page, with an example
@@ -69,20 +73,20 @@ fuzz: setup ## random concurrent histories (MINUTES=n SEED=n)
 	@$(with_postgres) heading "comparing both" && $(fuzzer) --install extension --compare client/inbox.sql
 
 chaos_test = cargo run --quiet --package inbox-chaos -- $(SEED:%=--seed=%) $(CONSUMERS:%=--consumers=%)
-chaos: install ## kill consumers, sessions, servers and brokers (DURATION=seconds SEED=n)
+chaos: private-install ## kill consumers, sessions, servers and brokers (DURATION=seconds SEED=n)
 	@scripts/setup/brokers.sh
 	@$(with_postgres) $(chaos_test) $(DURATION:%=--duration=%)
 	@$(with_postgres) $(chaos_test) --stream=100000
 	@RECOVERY_ROUNDS=3 scripts/examples.sh needs_cpu::
 
-bench: install ## compare the speed with hand-written SQL (ARGS="--only claims")
+bench: private-install ## compare the speed with hand-written SQL (ARGS="--only claims")
 	@$(with_postgres) cargo run --quiet --release --package sequential-inbox-bench -- $${ARGS:-}
 
-examples: install ## run every example through the conformance suite
+examples: private-install ## run every example through the conformance suite
 	@scripts/examples.sh
 
 conformance_test = cargo test "$${other_crates[@]}" --test conformance -- rust_or_yours
-conformance: $(if $(EDITION),,install) ## run your own client through it (DRIVER=command TRAITS="…" EDITION=inbox.sql)
+conformance: $(if $(EDITION),,private-install) ## run your own client through it (DRIVER=command TRAITS="…" EDITION=inbox.sql)
 ifeq ($(EDITION),)
 	@$(with_postgres) $(conformance_test)
 else ifeq ($(EDITION),inbox.sql)
@@ -99,10 +103,10 @@ inbox.sql: ## make client/inbox.sql from sql/
 docs: ## build the documentation as a book
 	@scripts/docs.sh
 
-check-monitoring: install ## test alerts, dashboard and exporters
+check-monitoring: private-install ## test alerts, dashboard and exporters
 	@scripts/check/monitoring.sh
 
-check-pg-cron: install ## run the housekeeping job of docs/retention.md
+check-pg-cron: private-install ## run the housekeeping job of docs/retention.md
 	@scripts/check/pg-cron.sh
 
 check-citus: ## test with Citus (CITUS_PG_CONFIG=path of its pg_config)
@@ -111,7 +115,7 @@ check-citus: ## test with Citus (CITUS_PG_CONFIG=path of its pg_config)
 check-upgrade-major: ## pg_upgrade with data, from PG to TO
 	@scripts/check/upgrade-major.sh
 
-valgrind: install ## run the SQL tests under valgrind
+valgrind: private-install ## run the SQL tests under valgrind
 	@scripts/check/valgrind.sh
 
 # Releases. CONTRIBUTING.md explains these targets.
@@ -119,7 +123,7 @@ valgrind: install ## run the SQL tests under valgrind
 release: setup ## make all files of a release, in target/package/VERSION
 	@scripts/release/release.sh
 
-check-release: install ## install each of them outside the checkout, and use it
+check-release: private-install ## install each of them outside the checkout, and use it
 	@scripts/release/check-release.sh
 
 all: setup ## build the extension without installing it
@@ -148,7 +152,7 @@ deny: ## check licences, sources and known advisories of the dependencies
 
 # Names of older versions.
 
-installcheck: setup
+installcheck: private-install
 	@scripts/regress.sh regress
 
 fmt: setup

@@ -11,8 +11,7 @@
 load_setup
 
 PATH=$PATH:/usr/sbin
-need_command nats-server nats-server
-need_command pgbouncer pgbouncer
+need nats-server pgbouncer
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 scripts/sdk/spring.sh build >/dev/null

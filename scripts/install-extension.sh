@@ -1,17 +1,20 @@
 #!/usr/bin/env bash
-# Builds the extension and installs it into the Postgres that `make setup` found.
+# Builds the extension, and installs it into the private Postgres of `make setup`.
 #
 #     scripts/install-extension.sh release [FOLDER]    with optimisation
-#     scripts/install-extension.sh dev [FOLDER]        quick to build, for tests
+#     scripts/install-extension.sh dev [FOLDER]        quick to build
 #
-# With a FOLDER, the files go there instead, under the paths that they have in the system.
+# With a FOLDER, the files go there instead, under the paths of the installed Postgres. `make install` passes `/`.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
+. scripts/lib/copy.sh
 load_setup
 
 profile=${1:-release}
 destination=${2:-}
+[ -n "$destination" ] || stays_in "$(private_dir)" "$PG_CONFIG" ||
+    fail "a copy of $installed_pg_config still uses the original's folders: use Debian's Postgres, or let make install one"
 built=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")/lib$extension.so
 heading "building the extension ($profile) for Postgres $PG"
 cargo build --lib --profile "$profile" "${extension_crate[@]}"
@@ -31,11 +34,13 @@ done
 scripts/assemble.sh sql/move/to-extension.sql >"$scripts/$extension--unpackaged.sql"
 echo '-- Only the version changes.' >"$scripts/$extension--unpackaged--$version.sql"
 
-as_root=()
-[ -n "$destination" ] || [ "$install_with_sudo" = no ] || as_root=(sudo -n)
-library_folder=$destination$("$PG_CONFIG" --pkglibdir)
-script_folder=$destination$("$PG_CONFIG" --sharedir)/extension
+pg_config=$PG_CONFIG
+[ -z "$destination" ] || pg_config=$installed_pg_config
+library_folder=${destination%/}$("$pg_config" --pkglibdir)
+script_folder=${destination%/}$("$pg_config" --sharedir)/extension
 mkdir -p "$library_folder" "$script_folder"
-${as_root[@]+"${as_root[@]}"} install -m 755 "$built" "$library_folder/$extension.so"
-${as_root[@]+"${as_root[@]}"} install -m 644 "$scripts"/* "$script_folder/"
-say "installed $extension $version for $("$PG_CONFIG" --version) in $library_folder"
+install=(install)
+[ -w "$library_folder" ] && [ -w "$script_folder" ] || install=(as_root install)
+"${install[@]}" -m 755 "$built" "$library_folder/$extension.so"
+"${install[@]}" -m 644 "$scripts"/* "$script_folder/"
+say "installed $extension $version for $("$pg_config" --version) in $library_folder"

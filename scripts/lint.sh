@@ -28,7 +28,7 @@ doc)
 scripts)
     # shellcheck source=scripts/lib/examples.sh
     . scripts/lib/examples.sh
-    need_command shellcheck shellcheck
+    need shellcheck
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
     build_java
     oxlint examples console tests

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Removes the extension from the Postgres that `make setup` has found. Run DROP EXTENSION in all databases first. Otherwise, the
+# Removes the extension from the installed Postgres. Run DROP EXTENSION in all databases first. Otherwise, the
 # tables stay, but the functions fail.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
 
-as_root=()
-[ "$install_with_sudo" = no ] || as_root=(sudo -n)
-share=$("$PG_CONFIG" --sharedir)/extension
+library_folder=$("$installed_pg_config" --pkglibdir)
+script_folder=$("$installed_pg_config" --sharedir)/extension
+remove=(rm -f)
+[ -w "$library_folder" ] && [ -w "$script_folder" ] || remove=(as_root rm -f)
 heading "removing the extension from Postgres $PG"
-${as_root[@]+"${as_root[@]}"} rm -f "$("$PG_CONFIG" --pkglibdir)/$extension.so" \
-    "$share/$extension.control" "$share/$extension"--*.sql
+"${remove[@]}" "$library_folder/$extension.so" "$script_folder/$extension.control" "$script_folder/$extension"--*.sql

@@ -8,9 +8,7 @@
 # shellcheck disable=SC2034 # used by on-server.sh
 cluster_options=(--preload)
 . scripts/lib/on-server.sh
-need_command promtool prometheus
-need_command prometheus-postgres-exporter prometheus-postgres-exporter
-need_command curl curl
+need promtool prometheus-postgres-exporter curl
 
 editions=(extension standalone)
 on_database postgres --command="CREATE ROLE monitor LOGIN" "${editions[@]/#/--command=CREATE DATABASE }"

@@ -7,18 +7,8 @@
 . scripts/lib/packages.sh
 load_setup
 
-package=postgresql-$PG-cron
-
-available() { [ -f "$("$PG_CONFIG" --sharedir)/extension/pg_cron.control" ]; }
-
-install_pg_cron() {
-    [ "$("$PG_CONFIG" --bindir)" = "/usr/lib/postgresql/$PG/bin" ] && install_packages "$package"
-}
-
 if [ -z "${PGHOST:-}" ]; then
-    if ! available && ! { install_pg_cron && available; }; then
-        fail "pg_cron is not installed for Postgres $PG ($package)"
-    fi
+    need_extension pg_cron "postgresql-$PG-cron"
     cargo build --quiet --package throwaway-cluster
     exec "$target/debug/throwaway-cluster" run --no-fsync --preload=pg_cron \
         --conf=cron.database_name=postgres --conf=cron.use_background_workers=on \

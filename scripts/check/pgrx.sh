@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs `cargo pgrx test`. That installs a library with the tests in it, so it gets a copy of the Postgres installation,
+# Runs `cargo pgrx test`. That installs a library with the tests in it, so it gets a second copy of Postgres,
 # and other tests can use the release library at the same time. A copy of conda-forge's Postgres still uses the folders
 # of the original. There, nothing else may run during the tests, and the release library is installed again afterwards.
 #
@@ -9,32 +9,13 @@
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
+. scripts/lib/copy.sh
 load_setup
 
 # The path stays the same, or pgrx would generate its bindings again.
-copy=$open_dir/pgrx-$feature
+copy=$(private_dir)/pgrx-$feature
 
-# Postgres finds its folders relative to its programs, so the copy keeps their paths.
-copy_postgres() {
-    local option folder
-    if [ -f "$copy/complete" ] && cmp -s "$pg_bindir/postgres" "$copy$pg_bindir/postgres"; then return; fi
-    rm -rf "$copy"
-    for option in --bindir --pkglibdir --sharedir --includedir-server; do
-        folder=$("$PG_CONFIG" "$option")
-        mkdir -p "$copy$folder"
-        cp --recursive --preserve=timestamps "$folder/." "$copy$folder"
-    done
-    chmod a+rx "$open_dir"
-    chmod -R a+rX "$copy"
-    touch "$copy/complete"
-}
-
-has_copy() {
-    local option
-    for option in --pkglibdir --sharedir; do
-        [[ $("$copy$pg_bindir/pg_config" "$option") == "$(realpath "$copy")"/* ]] || return
-    done
-}
+has_copy() { stays_in "$copy" "$(pg_config_in "$copy")"; }
 
 # It must have the version of the library. Its default features are only for downloading Postgres.
 install_cargo_pgrx() {
@@ -56,8 +37,8 @@ prepare() {
     # Cargo locks the folder that it compiles into, and each `cargo test` of the other crates would wait.
     export CARGO_TARGET_DIR=$target/cargo-pgrx
     if has_copy; then
-        export PG_CONFIG=$copy$pg_bindir/pg_config PGRX_PG_CONFIG_PATH=$copy$pg_bindir/pg_config
-        install_with_sudo=no
+        PG_CONFIG=$(pg_config_in "$copy")
+        PGRX_PG_CONFIG_PATH=$PG_CONFIG
     fi
     install_cargo_pgrx
     write_settings
@@ -69,15 +50,14 @@ run_tests() (
     trap 'rm -rf "$data"' EXIT
     arguments=(--pgdata "$data")
     if am_root; then
-        chown postgres "$data"
-        arguments+=(--runas postgres)
-    elif [ "$install_with_sudo" = yes ]; then
-        arguments+=(--runas "$(id -un)")
+        need sudo
+        chown "$server_user" "$data"
+        arguments+=(--runas "$server_user")
     fi
     USER=$(id -un) cargo pgrx test "$feature" "${arguments[@]}"
 )
 
-copy_postgres
+copy_postgres "$copy"
 case ${1:-} in
 build)
     prepare

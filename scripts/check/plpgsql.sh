@@ -6,10 +6,7 @@
 . scripts/lib/packages.sh
 load_setup
 
-if [ ! -f "$("$PG_CONFIG" --pkglibdir)/plpgsql_check.so" ]; then
-    [ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] || fail "plpgsql_check is not installed in the Postgres of $PG_CONFIG"
-    need_package plpgsql_check "postgresql-$PG-plpgsql-check"
-fi
+need_extension plpgsql_check "postgresql-$PG-plpgsql-check"
 . scripts/lib/on-server.sh
 
 # Implicit casts are wanted, and so these warnings are off. Composite OUT parameters only failed before PostgreSQL 11.

@@ -10,13 +10,13 @@
 . scripts/lib/packages.sh
 load_setup
 
-server_user=postgres
 port=5432
 
-need_command valgrind valgrind
+need valgrind
 
 as_server_user=()
 if am_root; then
+    need sudo
     as_server_user=(sudo -n -u "$server_user")
 fi
 

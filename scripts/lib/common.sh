@@ -15,8 +15,15 @@ target=${CARGO_TARGET_DIR:-target}
 [[ $target == /* ]] || target=$root/$target
 extension=sequential_inbox
 
-# Postgres is unpacked here if its user cannot read the checkout.
-open_dir=/var/tmp/$extension-$(id -u)
+# The user that runs the server for root, because Postgres refuses to run as root.
+server_user=postgres
+
+# This checkout keeps its Postgres here if that user cannot reach `target`, for example under /root.
+open_dir=/var/tmp/$extension-$(id -u)-$(sha256sum <<<"$target" | cut -c -12)
+
+# The first script decides, because a step in the background has no standard input.
+if [ -t 0 ]; then : "${HAS_TERMINAL:=yes}"; fi
+export HAS_TERMINAL=${HAS_TERMINAL:-no}
 
 say() { printf '%s\n' "$*"; }
 heading() { printf '\n==> %s\n' "$*"; }
@@ -72,9 +79,37 @@ am_root() { [ "$(id -u)" = 0 ]; }
 have() { command -v "$1" >/dev/null 2>&1; }
 sudo_works() { have sudo && sudo -n true 2>/dev/null; }
 
-# Reads what `make setup` has found.
+# as_root COMMAND…: sudo may ask for a password only on a terminal.
+as_root() {
+    if am_root; then
+        "$@"
+    elif [ "$HAS_TERMINAL" = yes ]; then
+        sudo "$@"
+    else
+        sudo -n "$@"
+    fi
+}
+
+# Creates and prints the folder of this checkout's own Postgres installations.
+private_dir() {
+    local folder=$target/postgres
+    mkdir -p "$folder" && chmod 755 "$folder"
+    if am_root && id "$server_user" &>/dev/null && ! setpriv --reuid="$server_user" --regid="$(id -g "$server_user")" \
+        --clear-groups test -x "$folder"; then
+        folder=$open_dir
+        [ -e "$folder" ] || mkdir --mode=755 "$folder"
+        # Anybody can create this name, and root runs the programs in it.
+        [ -O "$folder" ] && [ ! -L "$folder" ] || fail "$folder belongs to another user"
+    fi
+    realpath "$folder"
+}
+
+is_debians_postgres() { [ "$("$installed_pg_config" --bindir)" = "/usr/lib/postgresql/$PG/bin" ]; }
+
+# Reads what `make setup` has found. PG_CONFIG is the private Postgres, and installed_pg_config the one that it is a
+# copy of.
 load_setup() {
-    PG_CONFIG='' pg_bindir='' pg_regress='' pg_isolation_regress='' install_with_sudo=''
+    PG_CONFIG='' installed_pg_config='' pg_bindir='' pg_regress='' pg_isolation_regress=''
     [ -f "$target/setup/$feature.env" ] || fail "run make setup first"
     # shellcheck source=/dev/null
     . "$target/setup/$feature.env"

@@ -11,7 +11,7 @@ venv=$EXAMPLES_BUILD/python
 # oxlint FOLDER…: lints TypeScript and JavaScript.
 oxlint() {
     local program=$target/lint/node_modules/.bin/oxlint
-    need_npm
+    need npm
     [ -x "$program" ] || npm install --silent --no-audit --no-fund --prefix "$target/lint" oxlint@1.98.0
     "$program" --deny-warnings "$@"
 }
@@ -19,9 +19,7 @@ oxlint() {
 # Warnings are errors, except those about optional jars that Debian's manifests name.
 build_java() {
     local jars=/usr/share/java
-    need_command javac default-jdk-headless
-    [ -f $jars/postgresql.jar ] && [ -f $jars/HikariCP.jar ] && [ -f $jars/slf4j-api.jar ] ||
-        need_package "JDBC with HikariCP" libpostgresql-jdbc-java libhikaricp-java libslf4j-java
+    need javac jdbc
     export CLASSPATH=$EXAMPLES_BUILD/java:$jars/postgresql.jar:$jars/HikariCP.jar:$jars/slf4j-api.jar:$jars/slf4j-nop.jar
     javac -encoding UTF-8 -Xlint:all,-path -Werror -d "$EXAMPLES_BUILD/java" examples/java/Consumer.java "$drivers/Driver.java"
 }

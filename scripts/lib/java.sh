@@ -22,8 +22,7 @@ build_in() {
         flock 9
         sums=$(find "$this_script" "$@" -type f -exec sha256sum {} + | cut -d' ' -f1 | sort)
         [ "$sums" != "$(cat "$folder/sums" 2>/dev/null)" ] || return 0
-        need_command javac default-jdk-headless
-        need_command mvn maven
+        need javac mvn
         rm -rf "$folder"
         mkdir "$folder"
         cp --recursive --parents "$@" "$folder"

@@ -6,59 +6,50 @@
 # shellcheck disable=SC2034 # the other scripts use it
 packages=$target/package
 
-# Debian asks this program whether a package may start its service.
-service_policy=/usr/sbin/policy-rc.d
+. scripts/lib/apt.sh
 
-# install_packages PACKAGE…: fails without root and without a sudo that asks no password. No service is started, now or at
-# the next boot, because the tests start their own.
-install_packages() (
-    have apt-get || exit 1
-    sudo=()
-    if ! am_root; then
-        sudo_works || exit 1
-        sudo=(sudo -n)
-    fi
-    # scripts/test.sh runs several steps at once, and `apt-get update` does not wait for its own lock.
-    mkdir -p "$target"
-    exec 9>"$target/apt.lock"
-    flock 9
-    heading "installing $*"
-    if [ ! -e "$service_policy" ]; then
-        trap '${sudo[@]+"${sudo[@]}"} rm -f "$service_policy"' EXIT
-        printf '#!/bin/sh\nexit 101\n' |
-            ${sudo[@]+"${sudo[@]}"} tee "$service_policy" >/dev/null
-        ${sudo[@]+"${sudo[@]}"} chmod 755 "$service_policy"
-    fi
-    apt=(${sudo[@]+"${sudo[@]}"} env DEBIAN_FRONTEND=noninteractive apt-get -q
-        -o DPkg::Lock::Timeout=300)
-    "${apt[@]}" update || exit
-    "${apt[@]}" install -y --no-install-recommends "$@" || exit
-    for package in "$@"; do
-        if [ -e "/etc/init.d/$package" ]; then
-            ${sudo[@]+"${sudo[@]}"} update-rc.d "$package" disable
-        fi
-        if have systemctl && [ -e "/lib/systemd/system/$package.service" ]; then
-            ${sudo[@]+"${sudo[@]}"} systemctl disable "$package"
-        fi
-    done
-)
-
-# need_package NAME PACKAGE…: installs the packages, or fails with their names.
-need_package() {
-    local name=$1
-    shift
-    install_packages "$@" || fail "$name is missing: install the Debian packages $*"
+# packages_for NAME: prints the Debian packages of this tool, if it is missing. Most are named like their command.
+packages_for() {
+    local PATH=$PATH:/usr/sbin jars=/usr/share/java
+    case $1 in
+    cc) have cc || say gcc libc6-dev ;;
+    chromium) have chromedriver || say chromium chromium-driver ;;
+    dh) have dh || say debhelper ;;
+    dpkg-buildpackage) have dpkg-buildpackage || say dpkg-dev ;;
+    javac) have javac || say default-jdk-headless ;;
+    jdbc)
+        [ -f $jars/postgresql.jar ] && [ -f $jars/HikariCP.jar ] && [ -f $jars/slf4j-api.jar ] ||
+            say libpostgresql-jdbc-java libhikaricp-java libslf4j-java
+        ;;
+    libclang) compgen -G "${LIBCLANG_PATH:-/usr/lib/llvm*/lib}/libclang*.so*" >/dev/null || say libclang-dev ;;
+    mvn) have mvn || say maven ;;
+    npm) { have node && have npm; } || say nodejs npm ;;
+    pgxn) have pgxn || say pgxnclient ;;
+    pip) have pip || say python3-pip ;;
+    promtool) have promtool || say prometheus ;;
+    rabbitmq) [ -x "${RABBITMQ_SERVER:-/usr/lib/rabbitmq/bin/rabbitmq-server}" ] || say rabbitmq-server ;;
+    venv) python3 -c 'import ensurepip, venv' 2>/dev/null || say python3 python3-venv ;;
+    *) have "$1" || say "$1" ;;
+    esac
 }
 
-# need_command COMMAND PACKAGE: installs the package if there is no such command.
-need_command() { have "$1" || need_package "$1" "$2"; }
+# need NAME…: installs those of these tools that are missing, or fails with the names of their packages.
+need() {
+    local name missing
+    read -ra missing <<<"$(for name; do packages_for "$name"; done | xargs)"
+    [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}" || fail "install the Debian packages ${missing[*]}"
+}
 
-# Installs Node with npm, if it is missing.
-need_npm() { { have node && have npm; } || need_package "Node with npm" nodejs npm; }
+# need_extension NAME PACKAGE: unpacks another extension into the private Postgres. Debian has them only for its own.
+need_extension() {
+    [ ! -f "$("$PG_CONFIG" --sharedir)/extension/$1.control" ] || return 0
+    is_debians_postgres && unpack_package "$2" "${pg_bindir%/usr/lib/*}" ||
+        fail "$1 is not installed in the Postgres of $installed_pg_config"
+}
 
 # make_venv FOLDER: makes an environment for Python packages.
 make_venv() {
-    python3 -c 'import ensurepip, venv' 2>/dev/null || need_package "Python with venv" python3 python3-venv
+    need venv
     python3 -m venv "$1"
 }
 

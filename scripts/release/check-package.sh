@@ -24,13 +24,8 @@ done
 grep -qx ID=debian /etc/os-release || fail "a Debian package is tested on Debian"
 PATH=$PATH:/usr/sbin
 
-as_root=()
-if ! am_root; then
-    sudo_works || fail "this needs root, or a sudo that asks no password"
-    as_root=(sudo -n)
-fi
-need_command lintian lintian
-need_command debootstrap debootstrap
+am_root || sudo_works || fail "this needs root, or a sudo that asks no password"
+need lintian debootstrap
 
 heading "lintian"
 hidden=()
@@ -62,7 +57,7 @@ suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 chroots=$target/chroot
 archive=$chroots/$suite-pg$PG.tar
 work=$chroots/pg$PG-$$
-cleanup() { "${as_root[@]}" rm -rf --one-file-system "$work"; }
+cleanup() { as_root rm -rf --one-file-system "$work"; }
 trap cleanup EXIT
 
 # inside NETWORK COMMAND…: runs a command as root in the new Debian. NETWORK is none or host. All processes that the command
@@ -72,7 +67,7 @@ inside() {
     [ "$1" = host ] || own+=(--net)
     shift
     # shellcheck disable=SC2016 # the inner shell's
-    "${as_root[@]}" unshare "${own[@]}" sh -c '
+    as_root unshare "${own[@]}" sh -c '
         root=$1; shift
         mount -t proc proc "$root/proc" && mount -t tmpfs shm "$root/dev/shm" &&
             exec chroot "$root" /usr/bin/env -i LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive \
@@ -81,32 +76,32 @@ inside() {
 
 make_archive() {
     heading "making a Debian $suite with Postgres $PG, which takes some minutes"
-    "${as_root[@]}" debootstrap --variant=minbase "$suite" "$work" >"$chroots/debootstrap.log" 2>&1 ||
+    as_root debootstrap --variant=minbase "$suite" "$work" >"$chroots/debootstrap.log" 2>&1 ||
         { tail -n 20 "$chroots/debootstrap.log"; fail "debootstrap failed"; }
     # No package may start a server or create a cluster.
-    printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee "$work/usr/sbin/policy-rc.d" >/dev/null
-    "${as_root[@]}" chmod +x "$work/usr/sbin/policy-rc.d"
-    "${as_root[@]}" mkdir -p "$work/etc/postgresql-common"
+    printf '#!/bin/sh\nexit 101\n' | as_root tee "$work/usr/sbin/policy-rc.d" >/dev/null
+    as_root chmod +x "$work/usr/sbin/policy-rc.d"
+    as_root mkdir -p "$work/etc/postgresql-common"
     echo "create_main_cluster = false" |
-        "${as_root[@]}" tee "$work/etc/postgresql-common/createcluster.conf" >/dev/null
+        as_root tee "$work/etc/postgresql-common/createcluster.conf" >/dev/null
     inside host apt-get install -q -y --no-install-recommends "postgresql-$PG"
     inside host apt-get clean
-    "${as_root[@]}" tar --create --numeric-owner --one-file-system --directory="$work" \
+    as_root tar --create --numeric-owner --one-file-system --directory="$work" \
         --file="$archive.part" .
-    "${as_root[@]}" mv "$archive.part" "$archive"
+    as_root mv "$archive.part" "$archive"
     cleanup
 }
 
 mkdir -p "$chroots"
 [ -f "$archive" ] || make_archive
 mkdir "$work"
-"${as_root[@]}" tar --extract --numeric-owner --directory="$work" --file="$archive"
-"${as_root[@]}" cp "$package" "$root/scripts/release/check-package-inside.sh" "$work/tmp/"
+as_root tar --extract --numeric-owner --directory="$work" --file="$archive"
+as_root cp "$package" "$root/scripts/release/check-package-inside.sh" "$work/tmp/"
 inside none /tmp/check-package-inside.sh "/tmp/$(basename "$package")" "$PG" "$(project_version)"
 [ -n "$release" ] || exit 0
 
 heading "both packages and the wheel"
-need_command pip python3-pip
+need pip
 inside host apt-get install -q -y --no-install-recommends python3-venv curl iproute2 systemd >/dev/null
 cp "$console" scripts/release/check-release-inside.sh examples/{setup.sql,python/worker.py} "$work/tmp/"
 pip download --quiet --disable-pip-version-check --only-binary=:all: --dest "$work/tmp/wheels" \

@@ -74,7 +74,7 @@ check_python() {
 
 check_node() {
     local archive=sequential-inbox-$version.tgz
-    need_npm
+    need npm
     cp "$root"/examples/typescript/{worker.ts,package.json,tsconfig.json} .
     npm install --loglevel=error --no-audit --no-fund "$release/$archive" >/dev/null
     node_modules/.bin/tsc

@@ -23,8 +23,7 @@ epoch=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 
 # begin NAME: starts a package. Its files go into $build/usr.
 begin() {
-    need_command dpkg-buildpackage dpkg-dev
-    need_command dh debhelper
+    need dpkg-buildpackage dh
     name=$1
     staging=$packages/deb-$name
     build=$staging/build
@@ -69,15 +68,15 @@ END
 
 package_extension() {
     load_setup
-    [ "$pg_bindir" = "/usr/lib/postgresql/$PG/bin" ] ||
-        fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $pg_bindir"
+    is_debians_postgres ||
+        fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $installed_pg_config"
     begin "postgresql-$PG-sequential-inbox"
     scripts/install-extension.sh release "$build"
     finish "$extension"
 }
 
 package_console() {
-    need_command help2man help2man
+    need help2man
     begin sequential-inbox-console
     cp packaging/console/* "$build/debian/"
     heading "building the console"

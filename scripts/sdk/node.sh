@@ -66,7 +66,7 @@ test_package() {
     EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec "${files[@]/%.ts/.js}"
 }
 
-need_npm
+need npm
 case ${1:-} in
 build) build ;;
 lint)

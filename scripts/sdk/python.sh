@@ -103,7 +103,7 @@ test_package() {
     done
     same_as_wheel path ./sdk/python
 
-    need_command git git
+    need git
     git init --quiet "$folder/repository"
     cp --recursive --parents "${sources[@]}" "$folder/repository"
     git -C "$folder/repository" add .

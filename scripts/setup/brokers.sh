@@ -6,6 +6,4 @@
 
 . scripts/lib/packages.sh
 
-PATH=$PATH:/usr/sbin
-need_command pgbouncer pgbouncer
-[ -x "${RABBITMQ_SERVER:-/usr/lib/rabbitmq/bin/rabbitmq-server}" ] || need_package RabbitMQ rabbitmq-server
+need pgbouncer rabbitmq

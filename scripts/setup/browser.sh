@@ -7,12 +7,8 @@
 
 . scripts/lib/packages.sh
 
-PATH=$PATH:/usr/sbin
-need_command nginx nginx
-need_command openssl openssl
-need_command curl curl
-have chromedriver || need_package Chromium chromium chromium-driver
+need nginx openssl curl chromium
 if [ ! -f "$target/axe/node_modules/axe-core/axe.min.js" ]; then
-    need_npm
+    need npm
     npm install --silent --no-audit --no-fund --prefix "$target/axe" axe-core@4.14.1
 fi

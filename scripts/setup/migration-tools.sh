@@ -7,7 +7,7 @@
 . scripts/lib/examples.sh
 
 scripts/sdk/python.sh build
-need_npm
+need npm
 mkdir -p "$target/migration-tools"
 cd "$target/migration-tools" || exit
 ln -sfn "$venv" python

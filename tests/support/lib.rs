@@ -65,7 +65,7 @@ pub fn start_cluster_with(install: &str) -> Cluster {
     Client::connect(&cluster.dsn_of(TEMPLATE), NoTls)
         .expect("a session")
         .batch_execute(&format!("{install}; CREATE TABLE ledger (entry text)"))
-        .expect("the extension is installed by `make install`");
+        .expect("the extension is installed by `make private-install`");
     cluster
 }
 

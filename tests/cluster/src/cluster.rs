@@ -503,10 +503,10 @@ fn bindir(pg_config: Option<&Path>) -> Result<PathBuf> {
     let candidates = match pg_config.map(PathBuf::from).or(named.map(PathBuf::from)) {
         Some(path) => vec![path],
         // Debian does not add the server to the `PATH`.
-        None => vec![
-            "pg_config".into(),
-            "/usr/lib/postgresql/15/bin/pg_config".into(),
-        ],
+        None => private_pg_config()
+            .into_iter()
+            .chain(["pg_config", "/usr/lib/postgresql/15/bin/pg_config"].map(PathBuf::from))
+            .collect(),
     };
     let bindir_of = |pg_config: &PathBuf| {
         let output = Command::new(pg_config).arg("--bindir").output().ok()?;
@@ -516,6 +516,15 @@ fn bindir(pg_config: Option<&Path>) -> Result<PathBuf> {
     candidates.iter().find_map(bindir_of).ok_or_else(|| {
         anyhow!("no PostgreSQL server belongs to {candidates:?}: install postgresql-15, or set PG_CONFIG")
     })
+}
+
+/// Returns the link that `make setup` leaves in the `target` folder of this program.
+fn private_pg_config() -> Option<PathBuf> {
+    let program = env::current_exe().ok()?;
+    // A program is in target/PROFILE, and a test in target/PROFILE/deps.
+    let folders = program.ancestors().skip(2).take(2);
+    let mut links = folders.map(|folder| folder.join("setup/pg_config"));
+    links.find(|link| link.is_file())
 }
 
 fn without_client_variables(command: &mut Command) -> &mut Command {

@@ -13,9 +13,9 @@
 //! # Ok::<(), anyhow::Error>(())
 //! ```
 //!
-//! The environment variable `PG_CONFIG` names the installation. The default is the `pg_config` in the
-//! `PATH`, and then Debian's. PostgreSQL refuses to run as root, so root starts it as the user
-//! `postgres`.
+//! The environment variable `PG_CONFIG` names the installation. The default is the private one of
+//! `make setup`, then the `pg_config` in the `PATH`, and then Debian's. PostgreSQL refuses to run as
+//! root, so root starts it as the user `postgres`.
 //!
 //! Local connections need no password. Use this for tests only.
 

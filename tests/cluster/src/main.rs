@@ -25,7 +25,8 @@ enum Action {
     /// cluster
     ///
     /// Returns the exit code of the command, 125 if the cluster does not start, or 127 if the command
-    /// does not start. PG_CONFIG names the installation. The default is the pg_config in the PATH.
+    /// does not start. PG_CONFIG names the installation. The default is the private one of
+    /// `make setup`, and then the pg_config in the PATH.
     Run {
         /// Put a library into shared_preload_libraries
         #[arg(
