@@ -60,9 +60,9 @@ def deliver(records: list[confluent_kafka.Message]) -> None:
 
 
 def fetch() -> list[confluent_kafka.Message]:
-    """Waits for one record, and adds those that have already arrived."""
+    """Waits for one record, and adds those that have already arrived. A shutdown waits for them, so take only one batch."""
     first = kafka.poll(1)
-    events = [] if first is None else [first, *kafka.consume(499, timeout=0)]
+    events = [] if first is None else [first, *kafka.consume(orders.batch_size - 1, timeout=0)]
     for problem in filter(None, (it.error() for it in events)):
         if problem.code() == confluent_kafka.KafkaError._FATAL:
             raise confluent_kafka.KafkaException(problem)

@@ -4,7 +4,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from itertools import compress, islice, takewhile
+from itertools import accumulate, compress, islice, takewhile
 from typing import Any
 
 from ._calls import Arguments
@@ -12,41 +12,55 @@ from ._errors import sqlstate
 from ._message import Outcome
 from ._rules import Delivery, Rules
 from ._telemetry import Attempt, with_trace
-from ._values import content
+from ._transaction import Transaction
+from ._values import content, payload_size
 
 SMALLEST = 4  # a smaller batch costs the server more than single calls
 FAST_SECONDS = 0.05
 LONGEST_SECONDS = 0.2
-LOCK_TIMEOUT = "20ms"  # batches that update the same rows would otherwise stall for a second at each deadlock
+MAX_PAYLOAD_BYTES = 4 * 2**20
+FALLS_TO_LOG = 3
+SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
+# Batches that update the same rows would stall for a second at each deadlock. The second limit frees a handler that waits,
+# on another connection, for a lock of its own batch (W36).
+LIMITS = """current_setting('lock_timeout'), set_config('lock_timeout', '20ms', true),
+    CASE WHEN CAST(current_setting('idle_in_transaction_session_timeout') AS interval) NOT BETWEEN '1ms' AND '2s'
+    THEN set_config('idle_in_transaction_session_timeout', '2s', true) END"""
 
 log = logging.getLogger("sequential_inbox")
+
+
+class Unfit(Exception):
+    """The handler may not have run as it would by itself."""
 
 
 class Size:
     """How many messages share the next transaction (W37). Threads share it without a lock: a lost update does no harm."""
 
     def __init__(self, start: float, most: int) -> None:
-        self.most = most
-        self.set(start)
+        self.most, self.value = most, min(start, most)
+        self.falls = 0  # below SMALLEST, since a batch has succeeded
 
     def set(self, value: float) -> None:
-        self.value = min(max(round(value, 6), 1), self.most)
+        before, self.value = self.value, min(max(round(value, 6), 1), self.most)
+        self.falls += before >= SMALLEST > self.value
+
+    def fitting(self, messages: int, seconds: float) -> float:
+        return min(self.value, messages * LONGEST_SECONDS / seconds) if seconds > LONGEST_SECONDS else self.value
 
     def messages(self) -> int:
         return int(self.value) if self.value >= SMALLEST else 1
 
     def after_batch(self, messages: int, seconds: float) -> None:
-        if seconds > LONGEST_SECONDS:
-            self.set(min(self.value, messages * LONGEST_SECONDS / seconds))
-        elif seconds <= FAST_SECONDS and messages >= self.messages():
-            self.set(self.value + 1)
+        self.falls = 0
+        self.set(self.fitting(messages, seconds) + (seconds <= FAST_SECONDS and messages >= self.messages()))
 
-    def after_failed_batch(self) -> None:
-        self.set(self.value * 0.7)
+    def after_failed_batch(self, reached: int, seconds: float) -> None:
+        self.set(self.fitting(reached, seconds) * 0.7)
 
     def after_single(self, seconds: float) -> None:
         if self.value < SMALLEST and seconds <= FAST_SECONDS:
-            self.set(self.value + 0.01)
+            self.set(self.value + max(0.01 * 0.5 ** max(self.falls - 1, 0), 0.0001))
 
 
 class Batches:
@@ -69,6 +83,8 @@ class Batches:
     async def step(self) -> list[tuple[Delivery, Outcome]]:
         """Removes the next message or batch from `todo`. After a failed batch, or if it raises, it has removed none."""
         group = list(takewhile(lambda it: not it.runs_by_itself, islice(self.todo, self.size.messages())))
+        if len(group) >= SMALLEST:
+            del group[sum(it <= MAX_PAYLOAD_BYTES for it in accumulate(payload_size(it.message) for it in group)) :]
         outcomes = await self.run_together(group) if len(group) >= SMALLEST else [await self.run_single(self.todo[0])]
         return [(self.todo.popleft(), it) for it in outcomes]
 
@@ -81,21 +97,19 @@ class Batches:
 
     async def run_together(self, group: list[Delivery]) -> list[Outcome]:
         consumer, start = self.consumer, time.monotonic()
-        to_blame = group
+        to_blame, reached = group, len(group)
         attempts: dict[int, Attempt] = {}  # by the index in the group
         try:
-            async with consumer._transaction(isolation=consumer.isolation) as transaction:
-                taken = await consumer._call(transaction, "inbox_take_batch", arrays(group), consumer._patience(), LOCK_TIMEOUT)
+            async with consumer._transaction(consumer._deadline(), consumer.isolation) as transaction:
+                row = await consumer._call(transaction, "inbox_take_batch", arrays(group), consumer._patience(), LIMITS)
+                taken, own_lock_timeout = row[:2]
                 for index, delivery in compress(enumerate(group), taken):
-                    to_blame = [delivery]
-                    attempts[index] = consumer._attempt(delivery.message)
+                    to_blame, reached, attempts[index] = [delivery], index + 1, consumer._attempt(delivery.message)
                     with attempts[index].as_current():
-                        await consumer._handle_in_time(transaction, delivery.message, in_batch=True)
-                    if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
-                        raise RuntimeError("the handler has ended the transaction, or swallowed an SQL error")
-                    to_blame = group
-                if any(taken):
-                    await consumer._done(transaction)
+                        await self.handle(transaction, delivery)
+                to_blame, reached = group, len(group)
+                if any(taken):  # deferred triggers must not meet the short lock_timeout
+                    await consumer._done(transaction, f"set_config('lock_timeout', '{own_lock_timeout}', true)")
         except BaseException as error:
             if consumer._is_interruption(error):
                 for attempt in attempts.values():
@@ -106,16 +120,30 @@ class Batches:
                 attempt.end("repeated")
             if isinstance(error, SystemExit):
                 self.exit = error
-            log.info("%s: a batch is rolled back after %s", consumer.name, sqlstate(error) or type(error).__name__)
             for it in to_blame:
                 it.runs_by_itself = True
-            self.size.after_failed_batch()
+            self.size.after_failed_batch(reached, time.monotonic() - start)
+            self.log(str(error) if isinstance(error, Unfit) else sqlstate(error) or type(error).__name__)
             return []
         self.size.after_batch(len(group), time.monotonic() - start)
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         for index, (delivery, outcome) in enumerate(zip(group, outcomes, strict=True)):
             (attempts.get(index) or consumer._attempt(delivery.message)).end(outcome)
         return outcomes
+
+    async def handle(self, transaction: Transaction, delivery: Delivery) -> None:
+        start = time.monotonic()
+        await self.consumer._handle_in_time(transaction, delivery.message, in_batch=True)
+        if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
+            raise Unfit("a handler that has ended the transaction, or swallowed an SQL error")
+        if time.monotonic() - start >= SLOW_HANDLER_SECONDS:  # it may have swallowed the error of the lock_timeout (W41)
+            raise Unfit("a handler that has taken 18 ms or more")
+
+    def log(self, reason: str) -> None:
+        log.info("%s: a batch is rolled back after %s", self.consumer.name, reason)
+        if self.size.falls >= FALLS_TO_LOG and not self.consumer._has_logged_batches:
+            self.consumer._has_logged_batches = True
+            log.warning("%s: batches keep failing, and are now seldom tried: the last one after %s", self.consumer.name, reason)
 
 
 def arrays(group: list[Delivery]) -> Arguments:

@@ -28,7 +28,7 @@ class AnyStyle(Rules[Handler]):
         self._workers_size = Size(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
 
     def is_alive(self) -> bool:
-        """Returns whether work() runs, with a worker whose handler has not outlived its lease. Any thread can call it."""
+        """Returns whether work() runs, and is not held up by handlers that have outlived their lease. Any thread can call it."""
         return any(it.is_alive() for it in self._works.copy())
 
     async def _process(self, message: Message) -> Outcome:

@@ -1,8 +1,10 @@
 """Deadlines for our own statements (W28), which would otherwise wait for ever on a connection that has fallen silent.
 
-Setting one only stores a time. One thread looks at those of the whole process, for threads and event loops alike.
+A deadline counts ticks instead of reading a clock. They come from the event loop, or else from one thread for the whole
+process, so they stop while that is stalled: the answer may have arrived long ago.
 """
 
+import asyncio
 import logging
 import math
 import os
@@ -10,6 +12,8 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+
+from ._drivers import Driver
 
 PROMPT_SECONDS = 10  # for a statement that waits for no handler
 TICK_SECONDS = 0.5
@@ -20,63 +24,79 @@ log = logging.getLogger("sequential_inbox")
 class Deadline:
     """Belongs to one transaction, and moves with each statement."""
 
-    def __init__(self, consumer: str) -> None:
-        self.consumer = consumer
-        self.at = math.inf
-        self.has_connected = False
+    def __init__(self, consumer: str, is_async: bool) -> None:
+        self.consumer, self.is_async = consumer, is_async
+        self.now, self.at = 0.0, math.inf
+        self.commit_seconds: float = PROMPT_SECONDS
+        self.has_connected = self.has_passed = self.is_rolling_back = False
+        self.lock = threading.Lock()  # held during a cut, so that no COMMIT begins, and the connection stays out of its pool
+        self.allow_cancel: Callable[[], None] | None = None  # only during the COMMIT
 
     @contextmanager
-    def watch(self, cut: Callable[[], None]) -> Iterator[None]:
-        """Encloses BEGIN and COMMIT. Another thread calls `cut`, which must break the connection without waiting."""
-        self.has_connected = True
+    def watch(self, cut: Callable[[bool], None]) -> Iterator[None]:
+        """Encloses BEGIN and COMMIT. `cut` is that of the Driver."""
+        self.cut, self.has_connected = cut, True
         self.expect_answer()
-        watchdog.add(self, cut)
+        self.schedule() if self.is_async else watchdog.add(self)
         try:
             yield
         finally:
-            watchdog.remove(self)
+            self.timer.cancel() if self.is_async else watchdog.deadlines.discard(self)
+            self.lift()
 
     def expect_answer(self, seconds: float | None = None) -> None:
-        self.at = time.monotonic() + (PROMPT_SECONDS if seconds is None else seconds)
+        self.at = self.now + (PROMPT_SECONDS if seconds is None else seconds)
+
+    def expect_commit(self, driver: Driver, seconds: float) -> None:
+        """PostgreSQL answers a cancelled COMMIT with success, although the synchronous standby lacks it (W40)."""
+        with self.lock:
+            self.at, self.allow_cancel = self.now + seconds, driver.forbid_cancel()
 
     def lift(self) -> None:
-        self.at = math.inf
+        with self.lock:
+            self.at, allow_cancel, self.allow_cancel = math.inf, self.allow_cancel, None
+        if allow_cancel:
+            allow_cancel()
+
+    def schedule(self) -> None:
+        self.timer = asyncio.get_running_loop().call_later(TICK_SECONDS, self.tick)
+
+    def tick(self) -> None:
+        if self.is_async:
+            self.schedule()
+        self.now += TICK_SECONDS
+        with self.lock:
+            if self.now <= self.at:
+                return
+            self.at = math.inf
+            self.has_passed |= not self.is_rolling_back  # a failure before it is still a failure
+            log.warning("%s: the database has not answered before the deadline, so its connection is discarded", self.consumer)
+            try:
+                self.cut(self.allow_cancel is None)
+            except Exception as error:  # the driver may have closed it just now
+                log.warning("%s: cannot discard the connection: %r", self.consumer, error)
 
 
 class Watchdog:
+    """Nobody waits for its lock: gevent may patch threading after this import, and the wait would block all greenlets."""
+
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        self.lock = threading.Lock()  # held during a cut, so that the connection is not back in its pool by then
-        self.cuts: dict[Deadline, Callable[[], None]] = {}
-        self.is_running = False
+        self.deadlines: set[Deadline] = set()
+        self.has_thread = threading.Lock()
 
-    def add(self, deadline: Deadline, cut: Callable[[], None]) -> None:
-        with self.lock:
-            if not self.is_running:
-                threading.Thread(target=self.run, name="sequential_inbox deadlines", daemon=True).start()
-                self.is_running = True
-            self.cuts[deadline] = cut
+    def add(self, deadline: Deadline) -> None:
+        if self.has_thread.acquire(blocking=False):
+            threading.Thread(target=self.run, args=[self.deadlines], name="sequential_inbox deadlines", daemon=True).start()
+        self.deadlines.add(deadline)
 
-    def remove(self, deadline: Deadline) -> None:
-        with self.lock:
-            self.cuts.pop(deadline, None)
-
-    def run(self) -> None:
-        while True:
+    def run(self, deadlines: set[Deadline]) -> None:
+        while deadlines is self.deadlines:  # a greenlet survives a fork
+            for deadline in deadlines.copy():
+                deadline.tick()
             time.sleep(TICK_SECONDS)
-            with self.lock:
-                for deadline in [it for it in self.cuts if it.at < time.monotonic()]:
-                    self.expire(deadline)
-
-    def expire(self, deadline: Deadline) -> None:
-        deadline.lift()
-        log.warning("%s: the database has not answered before the deadline, so its connection is discarded", deadline.consumer)
-        try:
-            self.cuts[deadline]()
-        except Exception as error:  # the driver may have closed it just now
-            log.warning("%s: cannot discard the connection: %r", deadline.consumer, error)
 
 
 watchdog = Watchdog()

@@ -8,8 +8,10 @@ from ._message import Message, Permanent, Postpone
 from ._values import readable
 
 READ_ONLY = "25006"
-OUTAGE = "08", "57P", "53300", "25P03", READ_ONLY  # prefixes of the SQLSTATEs of a lost or refused connection
-OUTAGE_CLASSES = {(driver, name) for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
+DISK_FULL = "53100"
+LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
+LOST_CLASSES = {(driver, name) for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
+LOST_CLASSES.add(("sqlalchemy.exc", "TimeoutError"))  # from its pool
 
 log = logging.getLogger("sequential_inbox")
 
@@ -37,18 +39,30 @@ def sqlstate(error: BaseException) -> str | None:
 
 
 def is_outage(error: BaseException) -> bool:
-    """Returns whether the connection or the server is gone."""
+    """Returns whether the inbox's own call has failed for a reason that says nothing about its message."""
+    return sqlstate(error) in (READ_ONLY, DISK_FULL) or is_lost(error)
+
+
+def is_lost(error: BaseException) -> bool:
+    """Returns whether the connection is gone, or none could be had."""
     if state := sqlstate(error):
-        return state.startswith(OUTAGE)
+        return state.startswith(LOST)
     if getattr(error, "connection_invalidated", False):  # by SQLAlchemy
         return True
-    return any(isinstance(it, OSError) or is_drivers_outage(type(it)) for it in causes(error))
+    return any(isinstance(it, OSError) or is_drivers_loss(type(it)) for it in causes(error))
 
 
-def is_drivers_outage(kind: type) -> bool:
+def is_drivers_loss(kind: type) -> bool:
     """Compares names, because a driver need not be installed. psycopg2 reports some lost connections as DatabaseError."""
     classes = [(it.__module__, it.__name__) for it in kind.__mro__]
-    return classes[0] == ("psycopg2", "DatabaseError") or not OUTAGE_CLASSES.isdisjoint(classes)
+    return classes[0] == ("psycopg2", "DatabaseError") or not LOST_CLASSES.isdisjoint(classes)
+
+
+def add_reason(error: BaseException) -> None:
+    """psycopg2 leaves out why the server has ended an idle session (W11). libpq knows it until the connection is closed."""
+    for it in causes(error):
+        if type(it).__module__ == "psycopg2" and (cursor := getattr(it, "cursor", None)) and cursor.connection.closed == 2:
+            it.add_note(cursor.connection.info.error_message or "")
 
 
 def lacks_character(error: BaseException) -> bool:

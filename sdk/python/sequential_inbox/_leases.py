@@ -6,13 +6,13 @@ from datetime import timedelta
 from itertools import groupby
 from typing import Any
 
+from ._calls import LOCAL_COMMIT
 from ._errors import is_outage, sqlstate
 from ._policy import MAX_MESSAGES
 from ._rules import Delivery, Rules
 
 LOCKED = "55P03"
-LOCK_TIMEOUT = "5s"  # the session of a cancelled handler needs a moment to end
-LOCK_TIMEOUT_AFTER_OUTAGE = "100ms"  # another process may be running the message by then
+SETTINGS = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"  # another process may be running the message
 
 
 def runs(deliveries: Iterable[Delivery]) -> list[list[Delivery]]:
@@ -25,17 +25,19 @@ class Leases:
     def __init__(self, consumer: Rules[Any]) -> None:
         self.consumer = consumer
         self.owed: deque[list[Delivery]] = deque()  # it cannot grow, because no poll starts before it is empty
-        self.interrupted: OrderedDict[int | None, None] = OrderedDict()  # the message_id of those that have met an outage
+        self.interrupted: OrderedDict[int | None, None] = OrderedDict()  # the message_id of those that have lost a connection
 
     async def give_back(self, deliveries: Iterable[Delivery]) -> None:
         for run in runs(deliveries):
-            if self.owed or not await self.try_to_give_back(run, LOCK_TIMEOUT):
+            if self.owed or not await self.try_to_give_back(run):
                 self.owed.append(run)
 
-    def remember(self, interrupted: list[Delivery], others: Iterable[Delivery]) -> None:
-        """Keeps runs until the outage is over (W30). A message that meets a second one may be the cause, and stays leased."""
-        if (key := interrupted[0].message.message_id) not in self.interrupted:
+    def remember(self, interrupted: list[Delivery], others: Iterable[Delivery], has_lost_connection: bool) -> None:
+        """Keeps runs until the outage is over (W30). A handler that loses its connection twice may be the cause."""
+        key = interrupted[0].message.message_id
+        if not (has_lost_connection and key in self.interrupted):
             self.owed.append(interrupted)
+        if has_lost_connection:
             self.interrupted[key] = None
             if len(self.interrupted) > MAX_MESSAGES:
                 self.interrupted.popitem(last=False)
@@ -47,17 +49,17 @@ class Leases:
     async def settle(self) -> bool:
         """Gives back what it has remembered. Returns false if the outage goes on."""
         while self.owed:
-            if not await self.try_to_give_back(self.owed[0], LOCK_TIMEOUT_AFTER_OUTAGE):
+            if not await self.try_to_give_back(self.owed[0]):
                 return False
             self.owed.popleft()
         return True
 
-    async def try_to_give_back(self, run: list[Delivery], lock_timeout: str) -> bool:
+    async def try_to_give_back(self, run: list[Delivery]) -> bool:
         """Returns false in an outage. The inbox ignores all but the message whose turn it is, which frees the whole run."""
         try:
             for it in run:
                 arguments = {**it.arguments, "delay": timedelta(0)}
-                if await self.consumer._insist("inbox_postpone", arguments, lock_timeout=lock_timeout) != "ignored":
+                if await self.consumer._insist("inbox_postpone", arguments, settings=SETTINGS) != "ignored":
                     break
         except Exception as error:
             if sqlstate(error) != LOCKED:

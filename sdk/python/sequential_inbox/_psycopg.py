@@ -46,7 +46,7 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
                 with driver.beginning_at(isolation):
                     stack.enter_context(db.transaction())
             except OperationalError:
-                if can_drain(self.pool):
+                if can_drain(self.pool, deadline):
                     self.pool.drain()
                 raise
             async with PsycopgTransaction(driver, deadline) as transaction:
@@ -75,7 +75,7 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
                 with driver.beginning_at(isolation):
                     await stack.enter_async_context(db.transaction())
             except OperationalError:
-                if can_drain(self.pool):
+                if can_drain(self.pool, deadline):
                     await self.pool.drain()
                 raise
             async with PsycopgTransaction(driver, deadline) as transaction:
@@ -87,12 +87,12 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         await within.execute(sql, values)
 
 
-def can_drain(pool: object) -> bool:
-    """If BEGIN fails, the connection has died in the pool, and probably the others too. Each would cost another failure.
+def can_drain(pool: object, deadline: Deadline) -> bool:
+    """If BEGIN fails at once, the connection has died in the pool, and probably the others too. Each would cost a failure.
 
     psycopg_pool can replace them all since version 3.3.
     """
-    return hasattr(pool, "drain")
+    return hasattr(pool, "drain") and not deadline.has_passed
 
 
 class PsycopgTransaction:

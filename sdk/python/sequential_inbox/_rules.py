@@ -5,18 +5,18 @@ import json
 import logging
 import math
 import time
+from copy import copy, deepcopy
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, ClassVar
+from typing import Any
 from weakref import WeakValueDictionary
 
-from ._calls import Arguments, Calls
+from ._calls import LOCAL_COMMIT, Arguments, Calls
 from ._deadline import PROMPT_SECONDS
-from ._errors import decision, describe, kind_and_stack, lacks_character, sqlstate
+from ._errors import DISK_FULL, READ_ONLY, decision, describe, is_lost, kind_and_stack, lacks_character, sqlstate
 from ._message import Message, Outcome, Permanent, Postpone
 from ._policy import Handler
 from ._running import Running
-from ._styles import Style
 from ._telemetry import Attempt, with_trace
 from ._transaction import Transaction
 from ._values import as_stored, content, envelope
@@ -27,6 +27,7 @@ POLLED = """id, context, nullif(payload, convert_to(payload_text, 'UTF8')), payl
     CAST(headers AS text), attempts, alone, message_id"""
 INVALID_MESSAGE = "22", "42704"  # prefixes of the SQLSTATEs that no redelivery can fix
 SHORTEST_DELAY = timedelta(milliseconds=100)  # 0 would give the message back, and it would stay at the front (W9)
+OUTAGE_DELAY = timedelta(seconds=1)
 
 log = logging.getLogger("sequential_inbox")
 
@@ -42,7 +43,8 @@ class Delivery:
 
 
 class Rules(Calls[Handler]):
-    _style: ClassVar[Style]
+    _missed_polls = 0  # in a row
+    _has_logged_batches = False
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -70,11 +72,13 @@ class Rules(Calls[Handler]):
         return outcome
 
     async def _take_and_handle(self, message: Message, arguments: Arguments, attempt: Attempt) -> Outcome:
-        is_taken = False
+        deadline, is_taken, is_handled = self._deadline(), False, False
         try:
-            async with self._transaction(isolation=self.isolation) as transaction:
-                if is_taken := await self._call(transaction, "inbox_take", arguments, self._patience()):
+            async with self._transaction(deadline, self.isolation) as transaction:
+                [is_taken] = await self._call(transaction, "inbox_take", arguments, self._patience())
+                if is_taken:
                     await self._handle_in_time(transaction, message, in_batch=False)
+                    is_handled = True
                     await self._done(transaction)
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
@@ -83,8 +87,13 @@ class Rules(Calls[Handler]):
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
             attempt.fail(error)
-            # If the take itself has failed, no handler ran, and no attempt is used (W10).
-            outcome = await (self._fail(arguments, error) if is_taken else self._postpone(arguments, timedelta(seconds=1)))
+            is_outage = deadline.has_passed or sqlstate(error) == DISK_FULL or (is_handled and sqlstate(error) == READ_ONLY)
+            if not is_taken or (is_outage and not decision(error)):  # that uses no attempt (W10)
+                outcome = await self._postpone(arguments, OUTAGE_DELAY)
+            else:
+                if worker := self._worker():
+                    worker.has_lost_connection = any(it and is_lost(it) for it in (error, error.__context__))
+                outcome = await self._fail(arguments, error)
             self._log(message, error, outcome)
             if isinstance(error, SystemExit):  # a signal handler may have raised it
                 raise
@@ -106,8 +115,14 @@ class Rules(Calls[Handler]):
     async def _poll(self, max_messages: int, max_per_context: int = 1) -> list[Message]:
         policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
         arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
-        async with self._transaction() as transaction:
-            rows = await self._query(transaction, f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)}", arguments)
+        # The subquery runs first, whatever the poll returns.
+        sql = f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)} WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"
+        deadline, seconds = self._deadline(), (self.lease.total_seconds() + PROMPT_SECONDS) * 2**self._missed_polls
+        try:
+            async with self._transaction(deadline, is_local=True) as transaction:
+                rows = await self._query(transaction, sql, arguments, seconds)
+        finally:
+            self._missed_polls = self._missed_polls + 1 if deadline.now > seconds else 0
         due = [to_message(*it) for it in rows]
         self._polled.update({id(it): it for it in due})
         return due
@@ -141,8 +156,7 @@ class Rules(Calls[Handler]):
                     errors.clear()
 
         seconds = math.inf if self.timeout is None else self.timeout.total_seconds()
-        with self._style.workers(1) as start:
-            job = start(handle())
+        job = self._style.start_beside(handle())
         try:
             await worker.join(self._style, job, seconds)
         finally:
@@ -159,15 +173,17 @@ class Rules(Calls[Handler]):
             raise errors.pop()
 
     async def _handle(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
+        if message.headers is not None:  # the message may run again (W34)
+            object.__setattr__(message := copy(message), "headers", deepcopy(message.headers))
         with self._running.track(self.name, message, self.lease), working_as(None):
             async with transaction.lend(message, in_batch) as arguments:
                 result = await self._style.call(self.handle, *arguments, message)
                 if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):  # W3
                     raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
 
-    async def _done(self, transaction: Transaction) -> None:
-        await self._query(transaction, f"SELECT {self._function('inbox_done', {})}", {})
-        transaction.deadline.expect_answer(self._patience())  # COMMIT runs the handler's deferred triggers
+    async def _done(self, transaction: Transaction, setting: str = "") -> None:
+        await self._query(transaction, f"SELECT {setting and f'{setting}, '}{self._function('inbox_done', {})}", {})
+        transaction.deadline.commit_seconds = self._patience()  # COMMIT runs the handler's deferred triggers
 
     async def _fail(self, arguments: Arguments, error: BaseException) -> Outcome:
         is_permanent = isinstance(decision(error), Permanent)

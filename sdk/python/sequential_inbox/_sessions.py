@@ -6,7 +6,7 @@ from copy import copy
 from functools import partial
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, TextClause, text
+from sqlalchemy import Connection, ExceptionContext, TextClause, event, text
 from sqlalchemy.exc import ResourceClosedError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, SessionTransaction
@@ -14,7 +14,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from ._deadline import Deadline
 from ._drivers import Driver, driver_of
-from ._errors import log_callback
+from ._errors import add_reason, log_callback
 from ._message import Message
 from ._policy import Isolation
 from ._transaction import ENDED, REVOKED
@@ -25,6 +25,14 @@ NewSession = Callable[..., Session | AsyncSession]
 
 def to_statement(sql: str, values: Mapping[str, object]) -> TextClause:
     return text(sql.replace(":", r"\:") % {name: f":{name}" for name in values})
+
+
+def on_error(context: ExceptionContext) -> None:
+    """Runs before SQLAlchemy closes a broken connection, and with it all others of the pool."""
+    if deadline := getattr(context.connection, "_inbox_deadline", None):
+        add_reason(context.original_exception)
+        if deadline.has_passed:
+            context.invalidate_pool_on_disconnect = False
 
 
 class Loan:
@@ -77,6 +85,9 @@ async def open_session(new_session: NewSession, connection: Connection) -> Async
 async def begin(
     new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None
 ) -> AsyncIterator["OrmTransaction"]:
+    if not event.contains(connection.dialect, "handle_error", on_error):
+        event.listen(connection.dialect, "handle_error", on_error)
+    vars(connection)["_inbox_deadline"] = deadline
     transaction = OrmTransaction(new_session, connection, deadline)
     async with AsyncExitStack() as stack:
         stack.push_async_exit(transaction.end)

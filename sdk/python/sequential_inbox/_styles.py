@@ -7,12 +7,13 @@ no event loop: finish() runs one to its end like an ordinary function.
 import asyncio
 import inspect
 import math
+import os
+import queue
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import Context, copy_context
-from queue import SimpleQueue
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -31,6 +32,9 @@ class Event(Protocol):
 class Style(Protocol):
     def workers(self, count: int) -> AbstractContextManager[Start]:
         """Returns a function that starts jobs, of which `count` can run at once. Leaving the block waits for none."""
+
+    def start_beside(self, coroutine: Coroutine[Any, Any, object]) -> Job:
+        """Starts a job that the caller waits for, or abandons."""
 
     def event(self) -> Event: ...
 
@@ -58,9 +62,13 @@ class Threads:
     """Has its own threads, because ThreadPoolExecutor refuses jobs once the main thread has ended, and makes the process
     wait for an abandoned handler. They are reused, since Django has a connection for each."""
 
+    def __init__(self) -> None:
+        self._callers = threading.local()
+
     @contextmanager
     def workers(self, count: int) -> Iterator[Start]:
-        jobs: SimpleQueue[tuple[Future[Any], Context, Coroutine[Any, Any, object]] | None] = SimpleQueue()
+        # gevent may have replaced this class since the import.
+        jobs: queue.SimpleQueue[tuple[Future[Any], Context, Coroutine[Any, Any, object]] | None] = queue.SimpleQueue()
 
         def start(coroutine: Coroutine[Any, Any, object]) -> Job:
             job: Future[Any] = Future()
@@ -83,6 +91,16 @@ class Threads:
             for _ in range(count):
                 jobs.put(None)
 
+    def start_beside(self, coroutine: Coroutine[Any, Any, object]) -> Job:
+        """Each caller keeps one thread, until it abandons a job. The thread ends when nothing refers to its block."""
+        own, pid = self._callers, os.getpid()
+        if getattr(own, "pid", None) != pid or not own.job.done():
+            own.block = self.workers(1)
+            own.start = own.block.__enter__()
+        job: Job = own.start(coroutine)
+        own.job, own.pid = job, pid
+        return job
+
     def event(self) -> Event:
         return threading.Event()
 
@@ -102,12 +120,12 @@ class Tasks:
 
     @contextmanager
     def workers(self, count: int) -> Iterator[Start]:
-        def start(coroutine: Coroutine[Any, Any, object]) -> Job:
-            self._tasks.add(task := asyncio.create_task(coroutine))
-            task.add_done_callback(self._tasks.discard)
-            return task
+        yield self.start_beside
 
-        yield start
+    def start_beside(self, coroutine: Coroutine[Any, Any, object]) -> Job:
+        self._tasks.add(task := asyncio.create_task(coroutine))
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     def event(self) -> Event:
         return asyncio.Event()

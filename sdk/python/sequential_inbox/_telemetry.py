@@ -68,10 +68,13 @@ class Attempt:
 
 
 def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
-    """Adds the current trace context to the headers that a call may store, unless they have one."""
+    """Adds the current trace context to the headers that a call may store, unless they have one.
+
+    It adds none without an id, because the inbox then recognizes a redelivery by its content and headers.
+    """
     with suppress(Exception):
-        if current_tracer() and "headers" in arguments and len(text := str(arguments["headers"] or "{}")) <= MAX_HEADERS:
-            headers = json.loads(text)
+        if current_tracer() and arguments["id"] and "headers" in arguments:
+            headers = json.loads(text) if len(text := str(arguments["headers"] or "{}")) <= MAX_HEADERS else None
             if isinstance(headers, dict) and not trace_of(extract(headers)):
                 added: dict[str, str] = {}
                 propagate.inject(added, trace.set_span_in_context(trace.get_current_span(), context.Context()))  # no baggage

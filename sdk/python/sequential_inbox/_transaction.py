@@ -5,14 +5,18 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from ._deadline import Deadline
+from ._drivers import Driver
 from ._message import Message
 
 REVOKED = "the handler has ended, so its connection can no longer be used"
-ENDED = "the inbox's transaction has ended: a handler must not commit or roll back, but it can use savepoints"
+ENDED = "the inbox's transaction or its session has ended: a handler must not commit or roll back, but it can use savepoints"
 
 
 class Transaction(Protocol):
     deadline: Deadline
+
+    @property
+    def driver(self) -> Driver: ...
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
         """Runs a statement with placeholders of the form %(name)s, and returns its rows."""

@@ -31,6 +31,11 @@ def content(message: Message) -> dict[str, object]:
     return _payload(message) | {"message_key": _bytes("message_key", message.message_key), "headers": _json(message.headers)}
 
 
+def payload_size(message: Message) -> int:
+    payload = message.payload or message.payload_text or b""
+    return len(_utf8(payload) if isinstance(payload, str) else payload)
+
+
 def readable(text: str) -> str:
     """Replaces what PostgreSQL rejects. Different texts can become equal, so this is not for ids."""
     return NOT_TEXT.sub("\ufffd", text)

@@ -26,6 +26,7 @@ SHARE_SECONDS = 1
 GATE_SECONDS = 0.02
 TICK_SECONDS = 0.1
 NOT_INSTALLED = "3F000", "42883"
+NOT_ALLOWED = "42501"
 
 Process = Callable[[Message], Awaitable[Outcome]]
 
@@ -49,7 +50,10 @@ class Work:
         self.has_name = False
 
     def is_alive(self) -> bool:
-        return not self.has_failed and sum(it.overdue_at < time.monotonic() for it in self.workers.copy()) < self.concurrency
+        """The workers without an overdue handler may be waiting for the connections that those handlers hold (W33)."""
+        overdue = sum(it.overdue_at < time.monotonic() for it in self.workers.copy())
+        is_stuck = time.monotonic() > self.backpressure.finished_at + self.consumer.lease.total_seconds()
+        return not (self.has_failed or overdue >= self.concurrency or (overdue and is_stuck))
 
     def is_busy(self) -> bool:
         return bool(self.workers) or not self.pause
@@ -94,6 +98,7 @@ class Work:
                 if len(self.workers) == self.concurrency:
                     await self.sleep(math.inf)
                 elif not await self.leases.settle():
+                    gate.leave(self)  # no suspect may wait for its poll
                     await self.style.wait(self.stopping, OUTAGE_SECONDS)
                 elif gate.enter(self):
                     await self.dispatch(start)
@@ -146,12 +151,14 @@ class Work:
         except Exception as error:
             if sqlstate(error) in NOT_INSTALLED:
                 raise RuntimeError(f"the inbox is not installed in the schema {self.consumer.schema!r}") from error
+            if sqlstate(error) == NOT_ALLOWED:
+                raise RuntimeError(f"the role may not poll the inbox in the schema {self.consumer.schema!r}") from error
             log.warning("%s: cannot poll: %r", self.consumer.name, error)
             return None
 
     async def hold_name(self) -> None:
         consumer = self.consumer
-        async with consumer._transaction() as transaction:
+        async with consumer._transaction(consumer._deadline(), is_local=True) as transaction:
             [[database]] = await consumer._query(transaction, DATABASE, {})
         names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), consumer.handle)
         self.has_name = True
@@ -162,6 +169,8 @@ class Work:
         try:
             while gate.has_polls() and time.monotonic() < polled_at + lease / 2 and not self.is_stopping():
                 await self.style.wait(self.stopping, GATE_SECONDS)
+            if gate.has_polls():
+                return await self.leases.give_back(due)
             await join(self.style, self.start_worker(start, due), polled_at + lease - time.monotonic())
         finally:
             gate.open()
@@ -181,12 +190,13 @@ class Work:
         end = time.monotonic() + SHARE_SECONDS
         with working_as(worker):
             while share.todo and not self.is_stopping():
-                await self.step(share)
+                await self.step(worker, share)
                 if time.monotonic() > end and not any(it.runs_by_itself for it in share.todo):
                     break
         await self.leases.give_back(share.todo)
 
-    async def step(self, share: Batches) -> None:
+    async def step(self, worker: Worker, share: Batches) -> None:
+        worker.has_lost_connection = False
         try:
             finished = await share.step()
         except Cancelled:
@@ -197,7 +207,7 @@ class Work:
             run = pop_run(share.todo, share.todo.popleft())
             self.consumer._log(run[0].message, error, "the inbox could not be told")
             if is_outage(error):
-                self.leases.remember(run, share.todo)
+                self.leases.remember(run, share.todo, worker.has_lost_connection)
                 share.todo.clear()
             return
         if not finished:

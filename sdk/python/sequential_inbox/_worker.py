@@ -18,6 +18,7 @@ class Worker:
     consumer: object
     can_be_cancelled: bool = False
     is_cancelled: bool = False
+    has_lost_connection: bool = False  # during the last handler
     overdue_at: float = math.inf  # when the running handler outlives its lease
     alarm: Event | None = None
 

@@ -63,7 +63,7 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
             db.ensure_connection()
             if (is_outermost := not db.in_atomic_block) and not db.get_autocommit():
                 raise RuntimeError("the consumer needs Django's autocommit mode, or atomic() would commit nothing")
-            with _as_a_request(), deadline.watch(lambda: _driver(db).cut()), ExitStack() as atomic:
+            with _as_a_request(), deadline.watch(lambda cancels: _driver(db).cut(cancels)), ExitStack() as atomic:
                 # Without durable, an outer transaction would turn this into a savepoint that commits nothing.
                 atomic.enter_context(transaction.atomic(durable=True))
                 if is_outermost:  # otherwise, this is a savepoint in a TestCase
@@ -95,7 +95,7 @@ class _DjangoTransaction:
         earlier = len(self.db.run_on_commit)
         self.db.execute_wrappers.insert(0, self.guard)  # execute_wrapper() would remove the last one, whoever has added it
         try:
-            with _as_a_request() if threading.current_thread() is self.thread else self.share_connection():
+            with nullcontext() if threading.current_thread() is self.thread else self.share_connection(), _as_a_request():
                 yield ()
         finally:
             self.db.execute_wrappers.remove(self.guard)
@@ -127,7 +127,6 @@ class _DjangoTransaction:
         finally:
             del connections[DEFAULT_DB_ALIAS]
             self.db.dec_thread_sharing()
-            connections.close_all()
 
     def is_intact(self) -> bool:
         return not self.db.needs_rollback and self.driver.is_intact()
@@ -212,7 +211,7 @@ class Message(NamedTuple):
 
 
 _running = Running()
-_one_at_a_time = threading.Lock()
+_locks: dict[str, threading.Lock] = {}  # gevent may patch threading after this import
 
 
 def process(message: Message, handle: Callable[[Message], object]) -> _message.Outcome:
@@ -226,7 +225,7 @@ def drain(consumer: str, handle: Callable[[Message], object]) -> None:
     inbox = _consumer(consumer, handle)
     while True:
         # A crash counts against each message that was polled `alone`, so a process must never hold two of them.
-        with _one_at_a_time:
+        with _locks.setdefault("drain", threading.Lock()):
             if not (due := inbox.poll(1)):
                 return
             inbox.process(due[0])

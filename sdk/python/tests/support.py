@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import cache
 from importlib.util import find_spec
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -20,6 +21,9 @@ HAS_PSYCOPG = find_spec("psycopg") is not None
 PATIENCE = 120
 TIMEOUT = timedelta(seconds=1)  # only for handlers that hang until the test releases them
 NEVER = timedelta(hours=1)
+
+# A busy machine would fail batches for their slow handlers. The conformance suite has those.
+patch("sequential_inbox._batches.time", SimpleNamespace(monotonic=lambda: 0)).start()
 
 
 def book(db: Any, message: Message) -> None:
@@ -112,8 +116,9 @@ def check_deadline(poll: Callable[[], object], can_cancel: bool = True) -> None:
         time.sleep(0.3)  # lets a cancel that is already on its way arrive first
         shutdown(connection, how)
 
+    # With the default lease, the poll gets one second.
     shutdown, late = socket.socket.shutdown, patch("socket.socket.shutdown", late_shutdown)
-    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 1), late:
+    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._rules.PROMPT_SECONDS", -29), late:
         db.cursor().execute("LOCK inbox.sequenced_message")
         with raises(Exception, match="cancel|closed|lost|EOF"):
             poll()

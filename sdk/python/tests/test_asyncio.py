@@ -1,6 +1,7 @@
 """AsyncConsumer."""
 
 import asyncio
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -112,6 +113,19 @@ def test_put_wakes_workers_that_would_not_poll_again() -> None:
     never = patch("sequential_inbox._work.FIRST_PAUSE_SECONDS", NEVER.total_seconds())
     with started("plain", print, poll_interval=NEVER) as (runner, consumer), never:
         runner.run(check(consumer))
+
+
+def test_a_blocked_event_loop_misses_no_deadline() -> None:
+    """The loop is blocked for twice the deadline, while the next answer is on its way."""
+
+    async def handle(db: AsyncConnection, message: Message) -> None:
+        await db.execute(BOOK, [message.id])
+        asyncio.get_running_loop().call_soon(time.sleep, 6)
+
+    prompt = patch("sequential_inbox._deadline.PROMPT_SECONDS", 3)
+    patience = patch.object(AsyncConsumer, "_patience", lambda _: 3)
+    with started("plain", handle) as (runner, consumer), prompt, patience:
+        assert runner.run(consumer.process(Message("m"))) == "processed"
 
 
 def test_a_statement_is_cancelled_at_its_deadline() -> None:

@@ -89,5 +89,22 @@ def test_the_size_follows_failures_and_times() -> None:
         size.after_batch(count, seconds)
         assert size.value == approx(expected)
     size.set(6)
-    size.after_failed_batch()
+    size.after_failed_batch(6, 0.2)
     assert size.value == approx(4.2) and size.messages() == 4
+    size.after_failed_batch(3, 0.3)
+    assert size.value == approx(1.4)
+
+
+def test_batches_that_keep_failing_are_seldom_tried() -> None:
+    size, waits = Size(4, 50), []
+    for _ in range(10):
+        size.after_failed_batch(1, 0)
+        waits.append(0)
+        while size.messages() == 1:
+            size.after_single(0)
+            waits[-1] += 1
+    assert waits == approx([120, 240, 480, 960, 1920, 3840, 7680, 12_000, 12_000, 12_000], rel=0.01)
+    size.after_batch(4, 0.1)
+    size.after_failed_batch(1, 0)
+    size.after_single(0)
+    assert size.value == approx(2.81, abs=0.001)

@@ -154,6 +154,24 @@ def test_a_second_database_is_reconnected_as_in_a_request(alias: str, second: st
     connections[alias].close()
 
 
+@mark.parametrize("option", ["timeout", "shutdown_timeout"])
+def test_a_worker_keeps_its_connection_to_a_second_database(option: str) -> None:
+    def handle(message: Message) -> None:
+        pids.append(session_of("unchecked"))
+        if len(pids) == 4:
+            stop.set()
+
+    pids: list[int] = []
+    options: Any = {option: NEVER}
+    consumer, stop = inbox.Consumer("plain", handle, **options), threading.Event()
+    for it in messages():
+        consumer.put(it)
+    threads = set(threading.enumerate())
+    consumer.work(1, stop)
+    assert len(set(pids)) == 1
+    until(lambda: set(threading.enumerate()) <= threads)
+
+
 def test_a_connection_that_the_caller_has_opened_stays_open() -> None:
     pid = session_of("brief")
     assert inbox.Consumer("plain", lambda _: session_of("brief")).process(Message("m")) == "processed"
@@ -235,7 +253,7 @@ def test_a_callback_after_the_commit_has_no_deadline() -> None:
     deadlines: list[float] = []
 
     def handle(message: Message) -> None:
-        transaction.on_commit(lambda: deadlines.extend(it.at for it in watchdog.cuts.copy()))
+        transaction.on_commit(lambda: deadlines.extend(it.at for it in watchdog.deadlines.copy()))
 
     with patch.object(inbox.Consumer, "_patience", lambda _: PATIENCE):
         assert inbox.Consumer("plain", handle).process(Message("m")) == "processed"

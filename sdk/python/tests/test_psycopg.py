@@ -79,6 +79,24 @@ def test_work_goes_on_in_a_thread_after_the_main_one_has_ended() -> None:
     assert ledger() == ["m"]
 
 
+def test_gevent_can_patch_after_the_import() -> None:
+    """That is the order of gunicorn --preload -k gevent."""
+    program = """if True:
+        from sequential_inbox import Consumer, Message
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import datetime, psycopg_pool, threading
+        def handle(db, message):
+            db.execute("INSERT INTO ledger (message_id) VALUES (%s)", [message.id])
+            stop.set()
+        (pool := psycopg_pool.ConnectionPool(open=True)).wait()
+        consumer, stop = Consumer(pool, "plain", handle, timeout=datetime.timedelta(hours=1)), threading.Event()
+        gevent.joinall([gevent.spawn(consumer.put, Message(id)) for id in "ab"], raise_error=True)
+        consumer.work(1, stop)"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
+    assert len(ledger()) == 1
+
+
 def test_nothing_that_the_handler_keeps_reaches_the_connection() -> None:
     kept: list[Any] = []
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from pytest import FixtureRequest, fixture, mark, raises
-from sequential_inbox import Message
+from sequential_inbox import Message, Outcome
 from sequential_inbox import sqlalchemy as inbox
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import IntegrityError, ResourceClosedError, SQLAlchemyError
@@ -214,6 +214,34 @@ def stack(request: FixtureRequest) -> Iterator[Stack]:
 
 def test_a_statement_is_cancelled_at_its_deadline(stack: Stack) -> None:
     check_deadline(lambda: stack.run(stack.consumer("plain", book).poll(1)), stack.can_cancel)
+
+
+def test_a_deadline_closes_no_other_connection() -> None:
+    own = create_engine("postgresql+psycopg2://")
+    with own.connect() as first, own.connect() as second:
+        pids = {it.scalar(text("SELECT pg_backend_pid()")) for it in (first, second)}
+    check_deadline(lambda: inbox.Consumer(own, "plain", book).poll(1), can_cancel=False)
+    with own.connect() as first, own.connect() as second:
+        assert pids & {it.scalar(text("SELECT pg_backend_pid()")) for it in (first, second)}
+    own.dispose()
+
+
+def test_a_message_is_given_back_each_time_that_the_pool_has_no_connection() -> None:
+    class Starved(inbox.Consumer):
+        def process(self, message: Message) -> Outcome:
+            polled.append(message)
+            if len(polled) > 3:
+                stop.set()
+            with own.connect():
+                return super().process(message)
+
+    polled: list[Message] = []
+    own, stop = create_engine("postgresql+psycopg2://", pool_size=1, max_overflow=0, pool_timeout=0.1), threading.Event()
+    consumer = Starved(own, "plain", book, lease=timedelta(seconds=20))
+    consumer.put(Message("m"))
+    consumer.work(1, stop)
+    own.dispose()
+    assert {(it.attempts, it.alone) for it in polled} == {(0, False)}
 
 
 def test_values_in_a_batch_are_stored_as_by_process(stack: Stack) -> None:

@@ -2,19 +2,23 @@
 
 import asyncio
 import gc
+import signal
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 from weakref import WeakSet
 
+import psycopg2
 from pytest import FixtureRequest, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone
 
 from stacks import NAMES, Stack, settled, started
 from support import (
+    HAS_PSYCOPG,
     NEVER,
     PATIENCE,
     TIMEOUT,
@@ -23,6 +27,7 @@ from support import (
     last_error,
     ledger,
     messages,
+    sessions,
     stored,
     transactions,
     until,
@@ -137,6 +142,55 @@ def test_put_replaces_a_dead_connection(stack: Stack) -> None:
     disconnect("doomed")
     stack.run(stack.consumer("plain", stack.book).put(Message("m")))
     assert stored() == ["m"]
+
+
+@mark.parametrize("name", [it for it in NAMES if it != "psycopg2" and (HAS_PSYCOPG or it != "django")])
+def test_an_interruption_cancels_no_commit(name: str) -> None:
+    """Ctrl-C makes asyncio's runner cancel its task. psycopg2 cannot be interrupted."""
+
+    def interrupt() -> None:
+        until(lambda: sessions("wait_event = 'advisory'"))
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+
+    execute("""CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql
+                   AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+               CREATE CONSTRAINT TRIGGER hold AFTER INSERT ON ledger INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION hold()""")
+    try:
+        with started(name) as own, closing(psycopg2.connect("")) as db:
+            db.cursor().execute("SELECT pg_advisory_xact_lock(1)")
+            threading.Thread(target=interrupt).start()
+            with raises(KeyboardInterrupt):
+                own.run(own.consumer("plain", own.book).process(Message("m")))
+            assert own.run(own.consumer("other", own.book).poll(1)) == []
+    finally:
+        execute("DROP FUNCTION hold CASCADE")  # it waits for the COMMIT
+    assert ledger() == ["m"]
+
+
+@mark.parametrize("name", [it for it in NAMES if it != "asyncpg"])  # that driver discards the server's last message
+@mark.parametrize("has_statement", [True, False])
+def test_the_error_names_the_timeout_that_has_ended_the_session(name: str, has_statement: bool) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        pid = await own.execute(db, "SELECT pg_backend_pid()")
+        await own.execute(db, "SET LOCAL idle_in_transaction_session_timeout = 200")
+        wait = partial(until, lambda: not sessions(f"pid = {pid}"))
+        await settled(asyncio.to_thread(wait) if own.runner else wait())
+        if has_statement:
+            await own.book(db, message)
+
+    with started(name) as own:
+        assert own.run(own.consumer("plain", handle).process(Message("m"))) == "retry"
+    assert "idle-in-transaction" in last_error()
+
+
+@mark.parametrize("batch_size", [1, 4])
+def test_each_run_gets_the_headers_as_delivered(stack: Stack, batch_size: int) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        assert (message.headers or {}).pop("account") == "7" and message.id != "d"
+
+    given = [Message(it, headers={"account": "7"}) for it in "abcd"]
+    outcomes = stack.run(stack.consumer("plain", handle, batch_size=batch_size).process_batch(given))
+    assert (outcomes, given[0].headers) == (["processed"] * 3 + ["retry"], {"account": "7"})
 
 
 def test_a_poll_gets_each_payload_once(stack: Stack) -> None:

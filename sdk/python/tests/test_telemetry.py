@@ -184,6 +184,14 @@ def test_a_stored_message_gets_only_the_trace_context_and_only_if_that_harms_not
     assert stored_headers() == untouched | {"put": given | trace_context} | dict.fromkeys("abcd", trace_context)
 
 
+def test_a_redelivered_message_without_an_id_is_one_dead_letter(sdk: Sdk, stack: Stack) -> None:
+    consumer = stack.consumer("plain", stack.book, batch_size=4)
+    for call in consumer.process, consumer.put, lambda it: consumer.process_batch([it] * 4):
+        with sdk.span():
+            call(Message(None, payload=b"{}"))
+    assert value("SELECT count(*) FROM inbox.inbox_messages") == 1
+
+
 def test_without_an_sdk_nothing_is_added(stack: Stack) -> None:
     token = context.attach(propagate.extract({"traceparent": TRACEPARENT}))
     try:

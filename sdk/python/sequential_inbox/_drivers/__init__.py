@@ -4,6 +4,7 @@ A tracer may have replaced the connection with a proxy, so nothing here depends 
 """
 
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -25,12 +26,15 @@ class Driver(Protocol):
     def is_intact(self) -> bool:
         """Returns false if the driver knows that the transaction has ended or failed."""
 
-    def cut(self) -> None:
+    def cut(self, cancels: bool) -> None:
         """Makes the running statement fail, and the pool discard the connection. It waits for nothing, in any thread.
 
         It shuts the socket down before it cancels. Otherwise the rollback could still succeed, and the pool would
         keep a dead connection.
         """
+
+    def forbid_cancel(self) -> Callable[[], None]:
+        """Until the result is called, Ctrl-C or a cancelled task closes the connection, instead of sending a cancel."""
 
     async def disconnect(self) -> None:
         """Prepares the ORM's close() of a connection that another thread or task may be using."""

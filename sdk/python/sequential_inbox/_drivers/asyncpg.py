@@ -2,8 +2,10 @@
 
 import asyncio
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 
 from .._policy import Isolation
@@ -28,7 +30,7 @@ class Asyncpg:
 
     is_intact = in_transaction  # it does not tell whether the transaction has failed
 
-    def cut(self) -> None:
+    def cut(self, cancels: bool) -> None:
         """Its terminate() sends no cancel, and its close() waits for the server."""
 
         async def cancel() -> None:
@@ -39,7 +41,20 @@ class Asyncpg:
 
         protocol = self.db._protocol  # the connection forgets it when it is closed
         shut_down(self.db._transport.get_extra_info("socket").fileno())
-        threading.Thread(target=asyncio.run, args=[cancel()], daemon=True).start()
+        if cancels:
+            threading.Thread(target=asyncio.run, args=[cancel()], daemon=True).start()
+
+    def forbid_cancel(self) -> Callable[[], None]:
+        async def commit() -> None:
+            try:
+                await transaction.commit()
+            except (asyncio.CancelledError, TimeoutError):  # the second is from command_timeout
+                self.db.terminate()  # this ends the task that is about to send the cancel
+                raise
+
+        transaction = self.adapter._transaction
+        self.adapter._transaction = SimpleNamespace(commit=commit, rollback=transaction.rollback)
+        return lambda: None
 
     async def disconnect(self) -> None:
         """asyncpg cancels the statement when it is closed."""

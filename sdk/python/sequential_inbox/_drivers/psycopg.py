@@ -2,8 +2,9 @@
 
 import asyncio
 import selectors
+import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -50,13 +51,30 @@ class Psycopg:
     def is_intact(self) -> bool:
         return self.db.pgconn.transaction_status == TransactionStatus.INTRANS
 
-    def cut(self) -> None:
+    def cut(self, cancels: bool) -> None:
         request = None
         with suppress(Error):  # libpq before version 17 cannot do it
-            request = self.db.pgconn.cancel_conn()
+            request = self.db.pgconn.cancel_conn() if cancels else None
         shut_down(self.db.fileno())
         if request is not None:
             threading.Thread(target=send_cancel, args=[request], daemon=True).start()
+
+    def forbid_cancel(self) -> Callable[[], None]:
+        interruptions: list[BaseException] = []
+
+        def close(**_: object) -> None:
+            """psycopg calls it while it handles the interruption."""
+            interruptions.append(sys.exception() or KeyboardInterrupt())
+            self.db.pgconn.finish()
+            raise interruptions[0]
+
+        def allow_cancel() -> None:
+            del self.db.cancel_safe
+            if interruptions:  # Django replaces it by an error of the closed connection
+                raise interruptions.pop()
+
+        setattr(self.db, "cancel_safe", close)  # noqa: B010
+        return allow_cancel
 
     async def disconnect(self) -> None:
         db = self.db

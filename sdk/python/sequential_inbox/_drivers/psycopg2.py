@@ -1,5 +1,6 @@
 """The Driver for psycopg2."""
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from psycopg2 import Error, extensions
@@ -24,14 +25,17 @@ class Psycopg2:
     def is_intact(self) -> bool:
         return self.db.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS
 
-    def cut(self) -> None:
+    def cut(self, cancels: bool) -> None:
         """It sends no cancel, because psycopg2 stops all threads until the server, which seems silent, has answered that."""
         shut_down(self.db.fileno())
+
+    def forbid_cancel(self) -> Callable[[], None]:
+        return lambda: None
 
     async def disconnect(self) -> None:
         with suppress(Error):
             if self.db.info.transaction_status == extensions.TRANSACTION_STATUS_ACTIVE:
                 self.db.cancel()
         with suppress(Error):
-            self.cut()
+            shut_down(self.db.fileno())
         self.db.close()  # it waits until the others have left libpq
