@@ -241,7 +241,7 @@ pub fn the_size_shrinks_after_a_slow_batch_or_a_failure(run: &mut Run, kind: &st
 pub fn the_size_grows(example: Example, edition: Edition) {
     let run = &mut Run::with(edition.database(), example, BATCHES);
     repeat_until("a batch of more than four", "round", |name| {
-        let messages = line("plain", name, 12);
+        let messages = for_new_consumer("plain", name, 12);
         run.deliver_batch(&messages);
         let has_grown = largest_transaction(run) > 4;
         run.expect_effects(&messages);
