@@ -5,6 +5,11 @@
 //! background worker. The layers are those of the SQL: calls go from `api` through `ordering` and
 //! `claims` to `base`, never back.
 
+#![allow(
+    long_running_const_eval,
+    reason = "pgrx copies the SQL script byte by byte at compile time"
+)]
+
 use pgrx::prelude::*;
 
 mod api;
