@@ -1,8 +1,22 @@
 -- Set-based steps for INCOMING messages: a batch stores them without the lock of their instance, and a poll gives them
 -- their places. batch.sql explains the parameters.
 
--- Finds the contexts in which a take would only store the selected new messages, while a poll has work there. A batch
--- must not lock those, because it keeps its locks while the handlers of other contexts run:
+-- Whether nothing of a line can run until a backoff has ended.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_backing_off(line bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN (
+        SELECT l.head IS NULL AND now < (
+            SELECT r.next_attempt_at FROM @extschema@._inbox_retries_by_time r WHERE r.instance = l.id
+            ORDER BY 1 LIMIT 1)
+        FROM @extschema@._inbox_line l WHERE l.id = line) IS TRUE;
+END $$;
+
+-- Finds the contexts in which a take would only store the selected new messages, while a poll has work there: a head, a
+-- due retry or INCOMING messages. A batch must not lock those, because it keeps its locks while the handlers of other
+-- contexts run:
 --
 --     1. A batch locks a context, and stores a message behind a retry that is due.
 --     2. A poll skips the context, because it is locked.
@@ -30,6 +44,7 @@ BEGIN
                         SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = l.id
                         ORDER BY 1 LIMIT 1)) IS NULL
                 END THEN false
+                WHEN NOT l.has_incoming AND l.has_retry AND @extschema@._inbox_is_backing_off(l.id) THEN false
                 WHEN declared.ordering <> 'arrival' AND EXISTS (
                     SELECT FROM unnest(b.ns) AS n WHERE CASE declared.ordering
                         WHEN 'position' THEN positions[n] <= l.next_position
@@ -98,7 +113,8 @@ BEGIN
     RETURN plan.ns;
 END $$;
 
--- Settles up to this many INCOMING messages of these instances, and returns their number. Locks the instances, and
+-- Settles up to this many INCOMING messages of these instances, and returns their number. Each instance gets an equal
+-- share, so that the backlog of one delays no other, and the first ones get what is left. Locks the instances, and
 -- skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
     declared @extschema@.sequence_type, lines bigint[], at_most integer)
@@ -109,17 +125,23 @@ DECLARE
     instances bigint[];
     types     text[];
     positions bigint[];
+    share     integer;
     settled   integer[];
     rest      record;
 BEGIN
     lines := ARRAY(
         SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (lines) AND (i.name = declared.name) IS TRUE
         LIMIT at_most FOR NO KEY UPDATE SKIP LOCKED);
+    share := at_most / greatest(cardinality(lines), 1);
     SELECT array_agg(m.id), array_agg(m.instance), array_agg(m.message_type), array_agg(m.position)
     INTO records, instances, types, positions
     FROM (
         SELECT f.* FROM unnest(lines) AS l (id) CROSS JOIN LATERAL (
-            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival LIMIT at_most) AS f
+            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival LIMIT share) AS f
+        UNION ALL
+        SELECT f.* FROM unnest(lines) AS l (id) CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival
+            OFFSET share LIMIT at_most) AS f
         LIMIT at_most) AS m;
     IF records IS NULL THEN
         RETURN 0;
@@ -133,6 +155,26 @@ BEGIN
         PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(rest.instance), rest.incoming);
     END LOOP;
     RETURN cardinality(records);
+END $$;
+
+-- Settles twice as many INCOMING messages as a batch has just stored in lines that are backing off. Otherwise their
+-- traffic would stay INCOMING for good, and use up what polls settle. No poll needs those instances, so the batch can
+-- keep their locks. It skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_backing_off(
+    declared @extschema@.sequence_type, instances bigint[], ns integer[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    lines  bigint[];
+    stored integer;
+BEGIN
+    SELECT array_agg(b.instance), sum(cardinality(b.ns)) INTO lines, stored
+    FROM (SELECT * FROM @extschema@._inbox_by_instance(instances, ns) OFFSET 0) AS b
+    WHERE (SELECT CASE WHEN l.has_retry THEN @extschema@._inbox_is_backing_off(l.id) END
+        FROM @extschema@._inbox_line l WHERE l.id = b.instance);
+    IF lines IS NOT NULL THEN
+        PERFORM @extschema@._inbox_try_settle(declared, lines, 2 * stored);
+    END IF;
 END $$;
 
 -- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
@@ -154,12 +196,18 @@ BEGIN
         RETURN;
     END IF;
     WHILE at_most > 0 LOOP
-        SELECT array_agg(DISTINCT f.instance), max(f.instance) INTO lines, after
-        FROM (
-            SELECT m.instance FROM unnest(types) AS t (name) CROSS JOIN LATERAL (
-                SELECT o.instance FROM @extschema@._inbox_incoming_by_type o
-                WHERE o.message_type = t.name AND o.instance > after ORDER BY 1 LIMIT at_most) AS m
-            ORDER BY 1 LIMIT at_most) AS f;
+        -- Each step jumps to the next instance, however many messages the last one has.
+        WITH RECURSIVE step (instance, n) AS (
+            SELECT after, 0
+            UNION ALL
+            SELECT (
+                SELECT min((
+                    SELECT o.instance FROM @extschema@._inbox_incoming_by_type o
+                    WHERE o.message_type = t.name AND o.instance > s.instance ORDER BY 1 LIMIT 1))
+                FROM unnest(types) AS t (name)), s.n + 1
+            FROM step s WHERE s.instance IS NOT NULL AND s.n < at_most)
+        SELECT array_agg(s.instance), max(s.instance) INTO lines, after
+        FROM step s WHERE s.n > 0 AND s.instance IS NOT NULL;
         EXIT WHEN lines IS NULL;
         at_most := at_most - @extschema@._inbox_try_settle(declared, lines, at_most);
     END LOOP;

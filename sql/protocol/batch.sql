@@ -267,6 +267,7 @@ BEGIN
             behind)
         THEN
             results := @extschema@._inbox_decline_all(declared, types, behind, 'buffered', results);
+            PERFORM @extschema@._inbox_settle_backing_off(declared, locked.lines, behind);
         END IF;
     END IF;
     IF kinds.duplicates IS NOT NULL THEN

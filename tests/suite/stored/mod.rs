@@ -4,6 +4,7 @@
 mod collations;
 mod cost;
 mod ended;
+mod fairness;
 mod loss;
 mod order;
 mod outage;
