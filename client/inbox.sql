@@ -204,6 +204,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'monitor', 'both', ARRAY['_inbox_status_samples()']),
     ('internal', 'monitor', 'both', ARRAY['_inbox_snapshot_samples()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_start_over(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_retry_plain(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_has_reused_id(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_warn_of_reused_id(sequenced_message)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_force(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_status()']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_text(text, text, integer)']),
@@ -861,7 +864,9 @@ BEGIN
                 RAISE lock_not_available USING
                     MESSAGE = format('the upgrade of the inbox could not lock %s', wanted),
                     DETAIL = 'Another transaction uses it, such as a dump or a long handler. Nothing has changed.',
-                    HINT = 'Try again, or set a longer lock_timeout. Consumers wait for as long as the upgrade does.';
+                    HINT = 'Stop consumers whose handlers call the inbox on a second connection, such as inbox_put(): '
+                        'they wait for the upgrade, which waits for them. Otherwise try again, or set a longer '
+                        'lock_timeout. Consumers wait for as long as the upgrade does.';
             END IF;
             relations := wanted || array_remove(relations, wanted);
         END;
@@ -9617,30 +9622,70 @@ BEGIN
     PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
 END $$;
 
+-- Makes a failed message without an instance due. Locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_retry_plain(message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
+    WHERE m.id = message.id AND (m.state = 'FAILED') IS TRUE;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_start_over(message);
+    RETURN true;
+END $$;
+
+-- Whether a dead letter has a substitute id although its own id, type, context and position are usable. That only
+-- happens if another message has its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_reused_id(message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type text := @extschema@._inbox_message_type(
+        @extschema@._inbox_is_untyped(@extschema@._inbox_declaration(message.message_type)), message.message_type,
+        message.invalid ->> 'context', message.label);
+BEGIN
+    RETURN (@extschema@._inbox_is_dead(message.state, message.next_attempt_at)
+        AND message.idempotence_id <> message.invalid ->> 'id'
+        AND @extschema@._inbox_is_valid_key(type, message.invalid ->> 'id')
+        AND @extschema@._inbox_is_valid_key(type, message.invalid ->> 'context')
+        AND @extschema@._inbox_is_position((message.invalid ->> 'position')::bigint)) IS TRUE;
+END $$;
+
+-- An error would also undo the other retries of a statement.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_reused_id(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE WARNING USING
+        MESSAGE = format('message %s is not retried, because another message has its id "%s"',
+            message.id, @extschema@._inbox_shorten(message.invalid ->> 'id')),
+        DETAIL = format('It could repeat that message, and would not fill position %s of context "%s".',
+            message.invalid ->> 'position', @extschema@._inbox_shorten(message.invalid ->> 'context')),
+        HINT = format('Have the producer send it with a new id, and call inbox_skip(%s). '
+            'If it only repeats the other message, skip it, and call inbox_skip_gap() for its context.', message.id);
+END $$;
+
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 DECLARE
-    now        timestamptz := clock_timestamp();
-    opened     record := @extschema@._inbox_open_message(message_id);
-    message    @extschema@.sequenced_message := opened.message;
-    is_retried boolean;
+    opened  record := @extschema@._inbox_open_message(message_id);
+    message @extschema@.sequenced_message := opened.message;
 BEGIN
     IF message.state IS DISTINCT FROM 'FAILED' THEN
         RETURN false;
-    ELSIF message.sequence_instance_id IS NOT NULL THEN
-        is_retried := @extschema@._inbox_requeue(opened.declared, opened.instance, message)
-            IS NOT DISTINCT FROM 'requeued';
-    ELSE
-        UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
-        WHERE m.id = message_id AND (m.state = 'FAILED') IS TRUE;
-        is_retried := FOUND;
+    ELSIF message.invalid IS NOT NULL AND @extschema@._inbox_has_reused_id(message) THEN
+        PERFORM @extschema@._inbox_warn_of_reused_id(message);
+        RETURN false;
+    ELSIF message.sequence_instance_id IS NULL THEN
+        RETURN @extschema@._inbox_retry_plain(message);
+    ELSIF @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS DISTINCT FROM 'requeued' THEN
+        RETURN false;
     END IF;
-    IF is_retried THEN
-        PERFORM @extschema@._inbox_start_over(message);
-    END IF;
-    RETURN is_retried;
+    PERFORM @extschema@._inbox_start_over(message);
+    RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_retry IS
     'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due '
@@ -9670,7 +9715,7 @@ DECLARE
     opened record := @extschema@._inbox_open_message(message_id);
 BEGIN
     IF (opened.message).sequence_instance_id IS NULL THEN
-        RETURN @extschema@.inbox_retry(message_id);
+        RETURN @extschema@._inbox_retry_plain(opened.message);
     END IF;
     RETURN @extschema@._inbox_force(opened.declared, opened.instance, opened.message);
 END $$;

@@ -316,7 +316,8 @@ impl Outcome {
             Self::Done => format!("{done} {targets}."),
             Self::Refused if action.name == RETRY.name => {
                 format!(
-                    "{not_done}. Fix the cause of the rejection, or use “Process out of order”."
+                    "{not_done}. Fix the cause of the rejection, or use “Process out of order”. \
+                     If two messages have one id, have this one sent with a new id, and skip it."
                 )
             }
             Self::Refused => format!("{not_done} in the current state."),

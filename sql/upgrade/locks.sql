@@ -39,7 +39,9 @@ BEGIN
                 RAISE lock_not_available USING
                     MESSAGE = format('the upgrade of the inbox could not lock %s', wanted),
                     DETAIL = 'Another transaction uses it, such as a dump or a long handler. Nothing has changed.',
-                    HINT = 'Try again, or set a longer lock_timeout. Consumers wait for as long as the upgrade does.';
+                    HINT = 'Stop consumers whose handlers call the inbox on a second connection, such as inbox_put(): '
+                        'they wait for the upgrade, which waits for them. Otherwise try again, or set a longer '
+                        'lock_timeout. Consumers wait for as long as the upgrade does.';
             END IF;
             relations := wanted || array_remove(relations, wanted);
         END;

@@ -51,8 +51,26 @@ ROLLBACK TO clean;
 SELECT puts('numbers', 'n1', payload => 'first'), fails('numbers', 'n1 n1', 'other', payload => 'second'),
     takes('numbers', 'n1', 'other', payload => 'second'), stores('numbers');
 SELECT encode(payload, 'escape'), last_error FROM sequenced_message ORDER BY id;
-SELECT inbox_retry(id) FROM inbox_dead_letters;
+-- Only inbox_force runs it.
+SELECT inbox_force(id) FROM inbox_dead_letters;
 SELECT works('numbers'), takes('numbers', 'n1', 'other'), stores('numbers');
+ROLLBACK TO clean;
+
+-- A retry is refused, also after the repair. Other dead letters with a substitute id are retried by the same statement.
+SELECT c, takes(c, 'n1'), fails(c, 'n1', 'other'), takes(c, 'n2', 'other'),
+    inbox_record_failure(c, '', 'other', 'p', type => type_for(c, 'n1'), "position" => 1) FROM consumers;
+SET LOCAL client_min_messages = error;
+SELECT name, left(last_error, 12), inbox_retry(id) FROM inbox_messages WHERE status = 'dead' ORDER BY id;
+SELECT c, works(c), takes(c, 'n9', 'other', place => 1), works(c) FROM consumers;
+SELECT inbox_retry(id), inbox_skip(id) FROM inbox_dead_letters;
+ROLLBACK TO clean;
+
+-- The warning names the repair.
+DO $$ BEGIN PERFORM setval(pg_get_serial_sequence('sequenced_message', 'id'), 1000); END $$;
+SELECT takes('numbers', 'n1'), fails('numbers', 'n1', 'other');
+\set VERBOSITY default
+SELECT inbox_retry(id) FROM inbox_dead_letters;
+\set VERBOSITY terse
 ROLLBACK TO clean;
 
 -- A pause, and a batch that repeats the id.

@@ -54,6 +54,25 @@ fn g13_an_upgrade_gives_up_behind_a_dump_and_lets_consumers_go_on() {
     }
 }
 
+/// The put waits for the upgrade, which waits for the handler, which waits for its put.
+#[test]
+fn g13_an_upgrade_says_to_stop_handlers_that_put_on_a_second_connection() {
+    for release in latest() {
+        let database = installed(&release.install);
+        let [mut handler, mut second, mut upgrader] = [(); 3].map(|()| Session::new(&database));
+        handler.run("BEGIN; SELECT inbox_take('billing', 'm', NULL, 'x')");
+        thread::scope(|scope| {
+            let upgrade = |it: &mut Session| it.query(release.upgrade, &[]).unwrap_err();
+            let upgrade = blocked(scope, &database, &mut upgrader, upgrade);
+            second.run("SELECT inbox_put('mail', 'm', NULL, 'x')");
+            let error = upgrade.join().unwrap();
+            let hint = server_error(&error).hint().unwrap();
+            assert!(hint.starts_with("Stop consumers whose handlers"), "{hint}");
+        });
+        handler.run("SELECT inbox_done(); COMMIT");
+    }
+}
+
 #[test]
 fn g13_an_upgrade_waits_for_as_long_as_its_own_lock_timeout() {
     for release in latest() {
