@@ -135,7 +135,6 @@ final class SpringDriver {
     private final List<Inbox.Message> queue = new ArrayList<>();
     private volatile CountDownLatch release = new CountDownLatch(1);
     private volatile Connection kept;
-    private volatile Note lastNote;
 
     private SpringDriver(ApplicationContext beans) {
         this.beans = beans;
@@ -295,9 +294,6 @@ final class SpringDriver {
                 var note = persist(m.id(), () -> {});
                 beans.publishEvent(new BeforeCommit(() -> note.changed = true));
             }
-            case "needs_empty_session" -> {
-                if (jpa().contains(lastNote)) fail.run();
-            }
             case "hibernate_before" -> onHibernateCompletion(this::swallowSqlError, () -> {});
             case "hibernate_after" -> onHibernateCompletion(() -> {}, fail);
             default -> {}
@@ -384,7 +380,6 @@ final class SpringDriver {
         note.id = id;
         note.whenFlushed = whenFlushed;
         jpa().persist(note);
-        lastNote = note;
         return note;
     }
 

@@ -58,7 +58,7 @@ fn with_jpa(boot: Boot, edition: Edition) -> Run {
         run.value::<Vec<String>>("SELECT array_agg(id) FROM note"),
         ["late_write/1"]
     );
-    each_handler_of_a_batch_has_its_own_entities(&mut run);
+    a_batch_loses_no_late_change(&mut run);
     run
 }
 
@@ -111,7 +111,7 @@ fn is_processed_in_spite_of(run: &mut Run, fault: &str) {
     assert_eq!(run.calls(), 1);
 }
 
-/// The first four messages of a new consumer share a transaction.
+/// The first four messages of a new consumer start as a batch.
 fn first_batch(name: &str) -> Vec<Message> {
     let consumer = format!("{name}-plain");
     ["a", "b", "c", "d"]
@@ -128,8 +128,7 @@ fn only_the_failed_message_of_a_batch_is_blamed(run: &mut Run, faults: &str) {
     for fault in faults.split(' ') {
         println!("in a batch, {fault}");
         let mut messages = first_batch(fault);
-        // It fails in the batch, and again by itself.
-        run.plan(&messages[1], fault, 2);
+        run.plan(&messages[1], fault, i32::MAX);
         assert_eq!(
             deliver_batch(run, &messages),
             "processed retry processed processed"
@@ -137,18 +136,17 @@ fn only_the_failed_message_of_a_batch_is_blamed(run: &mut Run, faults: &str) {
         let failed = messages.remove(1);
         run.expect_effects(&messages);
         assert!(run.holds("SELECT sum(attempts) = 1 FROM inbox.inbox_messages"));
+        run.execute("DELETE FROM fault");
         run.expect(&messages[0].consumer, &[failed]);
-        assert_eq!((run.calls(), run.interruptions), (3, 0));
+        assert_eq!(run.interruptions, 0);
     }
 }
 
-/// The first handler's `BEFORE_COMMIT` listener changes an entity, which the second handler must not find in its session.
-fn each_handler_of_a_batch_has_its_own_entities(run: &mut Run) {
+/// The first handler's `BEFORE_COMMIT` listener changes an entity. That change must be written.
+fn a_batch_loses_no_late_change(run: &mut Run) {
     let messages = first_batch("entities");
     run.plan(&messages[0], "late_change", i32::MAX);
-    run.execute("INSERT INTO fault VALUES ('entities-plain', 'b/1', 'needs_empty_session', 100)");
     assert_eq!(deliver_batch(run, &messages), ["processed"; 4].join(" "));
-    assert!(run.holds("SELECT count(DISTINCT xmin::text) = 1 FROM effect"));
     assert!(run.holds("SELECT changed FROM note WHERE id = 'a/1'"));
     run.expect_effects(&messages);
 }

@@ -14,7 +14,6 @@ import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.util.Assert;
 
 /** The transaction of one delivery or of a batch: the take, the handlers and the commit. */
 final class Attempt implements TransactionSynchronization {
@@ -22,8 +21,9 @@ final class Attempt implements TransactionSynchronization {
      * @param taken for each delivery, whether the take gave it out; empty if the take has failed
      * @param error null if there was none. One that comes after the commit does not undo it
      * @param culprit the index of the delivery whose handler has failed, or NOBODY
+     * @param isOutage the error says nothing about the message, although its handler has run
      */
-    record Result(List<Boolean> taken, boolean isCommitted, Throwable error, int culprit) {
+    record Result(List<Boolean> taken, boolean isCommitted, Throwable error, int culprit, boolean isOutage) {
         boolean hasFailed() {
             return error != null && !isCommitted;
         }
@@ -33,25 +33,40 @@ final class Attempt implements TransactionSynchronization {
     interface Owner {
         void onStart(Attempt attempt);
 
+        /** The current attempt has lost its connection after the take. */
+        void onLostConnection();
+
         /** Whether the deadline for shutdown has passed. */
         boolean isCancelled();
     }
 
-    /** A handler that runs, or the callbacks of a whole batch. */
+    /** Fails a batch, because a handler may not have run as it would by itself (W41). Its text can be logged. */
+    @SuppressWarnings("serial")
+    static final class Unfit extends RuntimeException {
+        Unfit(String deed) {
+            super("a handler " + deed + ", so it is repeated outside of its batch");
+        }
+    }
+
+    /** A handler that runs. */
     private record Step(int index, long startedAt, LentConnection connection, RunningHandlers.Key key) {}
 
     static final int NOBODY = -1;
     static final Executor THREADS = daemonThreads();
+    /** A handler that takes this long may have met the batch's lock_timeout, and swallowed the error. */
+    private static final long SLOW_MILLIS = 18;
 
     private final Processor processor;
     private final Calls calls;
     private final TransactionRunner transactions;
     private final List<Delivery> deliveries;
     private final List<Span> spans;
-    private volatile Calls.Taken taken = new Calls.Taken(List.of(), null);
+    private final boolean mayWait;
+    private volatile Calls.Taken taken = new Calls.Taken(List.of(), null, null);
     private Commit commit;
     private Throwable error;
     private int culprit = NOBODY;
+    private Unfit suspension;
     // These change only under this object's lock, because the watching thread acts on them.
     private volatile Step step;
     private volatile boolean isAbandoned;
@@ -59,12 +74,13 @@ final class Attempt implements TransactionSynchronization {
     private Thread thread;
     private Result result;
 
-    Attempt(Processor processor, List<Delivery> deliveries, List<Span> spans) {
+    Attempt(Processor processor, List<Delivery> deliveries, List<Span> spans, boolean mayWait) {
         this.processor = processor;
         this.calls = processor.calls();
         this.transactions = calls.database().transactions();
         this.deliveries = List.copyOf(deliveries);
         this.spans = spans;
+        this.mayWait = mayWait;
     }
 
     /** The one whose transaction is current in this thread, once it has taken a message. */
@@ -104,20 +120,25 @@ final class Attempt implements TransactionSynchronization {
     private Result transact() {
         var leaveSpan = (isBatch() ? Span.NONE : spans.get(0)).enter();
         try {
-            calls.database().transaction(it -> {
+            calls.transaction(it -> {
                 begin(it);
-                taken = isBatch() ? calls.takeBatch(deliveries) : calls.take(it, deliveries.get(0));
+                taken = isBatch() ? calls.takeBatch(deliveries) : calls.take(it, deliveries.get(0), mayWait);
                 if (taken.flags().contains(true)) handleAll(TransactionAspectSupport.currentTransactionStatus());
                 return null;
             });
         } catch (RuntimeException | Error later) {
-            if (error == null) error = later; // a failed rollback must not hide its cause
+            // A failed rollback must not hide its cause, but it can tell why the server has ended the session.
+            if (error != null) error.addSuppressed(later);
+            if (error == null) error = later;
         } finally {
             leaveSpan.run();
         }
         var isCommitted = commit != null && commit.hasSucceeded();
         if (commit != null && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
-        return new Result(taken.flags(), isCommitted, error, culprit);
+        var isOurCall = commit != null && commit.isFinishing();
+        var isOutage = Errors.hasSqlstate(error, Errors.DISK_FULL)
+            || (isOurCall && (Errors.isSilence(error) || Errors.hasSqlstate(error, Errors.READ_ONLY)));
+        return new Result(taken.flags(), isCommitted, error, culprit, isOutage);
     }
 
     private boolean isBatch() {
@@ -138,7 +159,7 @@ final class Attempt implements TransactionSynchronization {
             // For a transaction manager that validates the methods that join.
             if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
             commit = Commit.register(
-                transactions.manager(), transaction, session, () -> calls.done(session, deliveries.get(0)));
+                transactions.manager(), transaction, session, () -> calls.done(session, deliveries.get(0), taken));
             TransactionSynchronizationManager.registerSynchronization(this);
             for (int i = 0; i < deliveries.size(); i++) {
                 culprit = i;
@@ -151,7 +172,6 @@ final class Attempt implements TransactionSynchronization {
                 }
             }
             culprit = NOBODY;
-            if (isBatch()) enter(NOBODY);
         } catch (Throwable thrown) {
             error = thrown;
             transaction.setRollbackOnly();
@@ -160,26 +180,37 @@ final class Attempt implements TransactionSynchronization {
 
     /** A single message's step lasts until the commit. In a batch, the next handler must find it completed (W34). */
     private void handle(int index, TransactionStatus transaction) throws Exception {
-        enter(index);
-        processor.handler().handle(deliveries.get(index).message());
-        if (isBatch() && !transaction.isRollbackOnly()) EventListeners.runBeforeCommit();
+        var startedAt = enter(index).startedAt;
+        processor.handler().handle(deliveries.get(index).copyOfMessage());
         if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
         transaction.flush();
         if (!isBatch()) return;
         leave();
+        if (suspension != null) throw suspension;
         // After a ROLLBACK, the next handlers would write in a transaction that has no commit guard.
-        Assert.state(session.isInTransaction(), "the handler has swallowed an SQL error, or ended its transaction");
-        TransactionManagers.clearEntities(transactions.manager());
+        if (!session.isInTransaction()) throw new Unfit("has swallowed an SQL error, or ended its transaction");
+        if (commit.hasWork()) throw new Unfit("leaves work for the commit, such as a callback or an optimistic lock");
+        if (Time.since(startedAt) >= SLOW_MILLIS) throw new Unfit("takes " + SLOW_MILLIS + " ms or more");
+        commit.clearEntities();
     }
 
-    private synchronized void enter(int index) {
+    /** Another transaction would not see the batch's writes, and would commit its own again when the handler is repeated. */
+    @Override
+    public void suspend() {
+        if (!isBatch() || step == null) return;
+        suspension = new Unfit("suspends the transaction");
+        throw suspension;
+    }
+
+    private synchronized Step enter(int index) {
         if (isAbandoned) throw new CancellationException();
-        var key = index == NOBODY ? null : processor.running().add(taken.place(), calls, deliveries.get(index).message());
+        var key = processor.running().add(taken.place(), calls, deliveries.get(index).message());
         step = new Step(index, Time.now(), LentConnection.lend(transactions.dataSource(), session), key);
+        return step;
     }
 
     private void leave() {
-        if (step.key != null) processor.running().remove(step.key);
+        processor.running().remove(step.key);
         // This waits for a statement that another thread has started, so a timeout must still be able to cancel it.
         step.connection.revoke();
         synchronized (this) {
@@ -228,7 +259,7 @@ final class Attempt implements TransactionSynchronization {
         var expiry = new TimeoutException("the handler has exceeded its timeout of " + timeout.toMillis() + " ms");
         expiry.setStackTrace(thread.getStackTrace());
         abandon();
-        return new Result(taken.flags(), false, expiry, step.index);
+        return new Result(taken.flags(), false, expiry, step.index, false);
     }
 
     private void abandon() {

@@ -9,44 +9,54 @@ final class BatchSize {
     private static final long SLOW_MILLIS = 200;
 
     private final int most;
-    private int hundredths;
+    private double size;
+    /** How often the size has fallen below the smallest since a batch has succeeded. */
+    private int falls;
 
-    private BatchSize(int hundredths, Options options) {
-        most = options.batchSize() * 100;
-        set(hundredths);
+    private BatchSize(double start, Options options) {
+        most = options.batchSize();
+        set(start);
     }
 
     static BatchSize forBroker(Options options) {
-        return new BatchSize(SMALLEST * 100, options);
+        return new BatchSize(SMALLEST, options);
     }
 
     /** Workers first see ten fast handlers, so that slow ones are spread over all of them. */
     static BatchSize forWorkers(Options options) {
-        return new BatchSize(SMALLEST * 100 - 10, options);
+        return new BatchSize(SMALLEST - 0.1, options);
     }
 
     /** Returns 1 instead of a size that is too small for a batch. */
     synchronized int get() {
-        return hundredths < SMALLEST * 100 ? 1 : hundredths / 100;
+        return size < SMALLEST ? 1 : (int) size;
+    }
+
+    synchronized boolean keepsFalling() {
+        return falls >= 3;
     }
 
     synchronized void afterBatch(int count, long millis) {
-        if (millis > SLOW_MILLIS) {
-            set(Math.min(hundredths, 100.0 * count * SLOW_MILLIS / millis));
-        } else if (millis <= FAST_MILLIS && count >= hundredths / 100) {
-            set(hundredths + 100);
-        }
+        falls = 0;
+        set(millis <= FAST_MILLIS && count >= (int) size ? size + 1 : fitting(count, millis));
     }
 
-    synchronized void afterFailure() {
-        set(hundredths * 0.7);
+    synchronized void afterFailure(int count, long millis) {
+        set(0.7 * fitting(count, millis));
     }
 
     synchronized void afterSingle(long millis) {
-        if (hundredths < SMALLEST * 100 && millis <= FAST_MILLIS) set(hundredths + 1);
+        var step = Math.max(0.0001, Math.scalb(0.01, -Math.max(0, falls - 1)));
+        if (size < SMALLEST && millis <= FAST_MILLIS) set(size + step);
     }
 
+    private double fitting(int count, long millis) {
+        return millis > SLOW_MILLIS ? Math.min(size, (double) count * SLOW_MILLIS / millis) : size;
+    }
+
+    /** Without the rounding, ten steps from 3.9 would end just below 4. */
     private void set(double wanted) {
-        hundredths = (int) Math.max(100, Math.min(wanted, most));
+        if (size >= SMALLEST && wanted < SMALLEST) falls++;
+        size = Math.max(1, Math.min(Math.round(wanted * 1e6) / 1e6, most));
     }
 }

@@ -1,14 +1,21 @@
 package sequentialinbox;
 
 import java.util.ArrayList;
+import java.util.Collections;
+import java.util.IdentityHashMap;
 import java.util.List;
+import java.util.Set;
+import java.util.stream.IntStream;
 import sequentialinbox.Inbox.Outcome;
 
-/** Lets messages share a transaction. It records no failure: a message that fails is repeated by itself (W35). */
+/** Lets the messages of one list share transactions. It records no failure: such a message is repeated by itself (W35). */
 final class Batches {
+    private static final long MAX_BYTES = 4 << 20;
+
     private final Processor processor;
     private final BatchSize size;
     private final Attempt.Owner owner;
+    private final Set<Delivery> failed = Collections.newSetFromMap(new IdentityHashMap<>());
 
     Batches(Processor processor, BatchSize size, Attempt.Owner owner) {
         this.processor = processor;
@@ -16,53 +23,49 @@ final class Batches {
         this.owner = owner;
     }
 
-    List<Outcome> processAll(List<Delivery> deliveries) {
-        var outcomes = new ArrayList<Outcome>(deliveries.size());
-        while (outcomes.size() < deliveries.size()) {
-            processSome(deliveries.subList(outcomes.size(), deliveries.size()), outcomes);
-        }
+    List<Outcome> processAll(List<Delivery> all) {
+        var outcomes = new ArrayList<Outcome>(all.size());
+        while (outcomes.size() < all.size()) outcomes.addAll(processNext(all.subList(outcomes.size(), all.size())));
         return outcomes;
     }
 
-    /** Processes the first deliveries, at least one. Adds the outcomes of those that are finished, also if it throws. */
-    void processSome(List<Delivery> deliveries, List<Outcome> outcomes) {
-        var count = Math.min(size.get(), deliveries.size());
-        processGroup(deliveries.subList(0, count < BatchSize.SMALLEST ? 1 : count), outcomes);
-    }
-
-    /** Ends after the message that has failed, if that is known. */
-    private void processGroup(List<Delivery> group, List<Outcome> outcomes) {
-        if (group.size() < BatchSize.SMALLEST) {
-            processEach(group, outcomes);
-            return;
-        }
+    /** Runs one transaction for the first deliveries. A failed batch returns no outcome, and the next calls split it. */
+    List<Outcome> processNext(List<Delivery> rest) {
+        var batch = firstBatch(rest);
+        if (batch.size() < BatchSize.SMALLEST) return List.of(processAlone(rest.get(0)));
         var startedAt = Time.now();
-        var result = processor.attemptBatch(group, owner);
+        var result = processor.attemptBatch(batch, owner);
         if (!result.hasFailed()) {
-            size.afterBatch(group.size(), Time.since(startedAt));
-            result.taken().forEach(it -> outcomes.add(it ? Outcome.PROCESSED : Outcome.NOT_TAKEN));
-            return;
+            size.afterBatch(batch.size(), Time.since(startedAt));
+            return result.taken().stream().map(it -> it ? Outcome.PROCESSED : Outcome.NOT_TAKEN).toList();
         }
-        size.afterFailure();
-        if (result.culprit() == Attempt.NOBODY) {
-            processEach(group, outcomes);
-            return;
-        }
-        var start = outcomes.size();
-        while (outcomes.size() - start < result.culprit()) {
-            processGroup(group.subList(outcomes.size() - start, result.culprit()), outcomes);
-        }
-        processEach(List.of(group.get(result.culprit())), outcomes);
+        var isUnknown = result.culprit() == Attempt.NOBODY;
+        size.afterFailure(isUnknown ? batch.size() : result.culprit() + 1, Time.since(startedAt));
+        if (size.keepsFalling()) processor.warnOfFailingBatches(result.error());
+        failed.addAll(isUnknown ? batch : List.of(batch.get(result.culprit())));
+        return List.of();
     }
 
-    private void processEach(List<Delivery> deliveries, List<Outcome> outcomes) {
-        for (var delivery : deliveries) {
-            var startedAt = Time.now();
-            var outcome = processor.process(delivery, owner);
-            // Workers must see how fast the handler is before they poll more than they can start.
-            var isSuccess = outcome == Outcome.PROCESSED || (outcome == Outcome.NOT_TAKEN && !delivery.isPolled());
-            if (isSuccess) size.afterSingle(Time.since(startedAt));
-            outcomes.add(outcome);
+    /** The messages before one that has failed stay together, although the size has shrunk since. */
+    private List<Delivery> firstBatch(List<Delivery> rest) {
+        var most = IntStream.range(0, failed.isEmpty() ? 0 : rest.size()).filter(it -> failed.contains(rest.get(it)))
+            .findFirst().orElse(Math.min(size.get(), rest.size()));
+        var bytes = 0L;
+        for (int i = 0; i < most; i++) {
+            var payload = rest.get(i).message().payload();
+            bytes += payload == null ? 0 : payload.length;
+            if (bytes > MAX_BYTES) return rest.subList(0, i);
         }
+        return rest.subList(0, most);
+    }
+
+    private Outcome processAlone(Delivery delivery) {
+        failed.remove(delivery);
+        var startedAt = Time.now();
+        var outcome = processor.process(delivery, owner);
+        // Workers must see how fast the handler is before they poll more than they can start.
+        var isSuccess = outcome == Outcome.PROCESSED || (outcome == Outcome.NOT_TAKEN && !delivery.isPolled());
+        if (isSuccess) size.afterSingle(Time.since(startedAt));
+        return outcome;
     }
 }

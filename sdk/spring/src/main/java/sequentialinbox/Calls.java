@@ -7,38 +7,75 @@ import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import java.util.function.IntFunction;
 import org.springframework.jdbc.core.ArgumentPreparedStatementSetter;
 import org.springframework.jdbc.core.PreparedStatementCallback;
 import org.springframework.jdbc.core.RowMapper;
+import org.springframework.jdbc.core.RowMapperResultSetExtractor;
 import org.springframework.transaction.annotation.Isolation;
 import sequentialinbox.Inbox.Message;
 
-/** The SQL calls of one consumer. All but the takes, done and putInTransaction have their own transaction. */
-record Calls(Database database, String consumer, Inbox.Policy policy, Options options) {
-    /** Which messages a take has given out, and in which database, since a DataSource can route to several (W21). */
-    record Taken(List<Boolean> flags, String place) {}
+/**
+ * The SQL calls of one consumer. All but the takes, done and putInTransaction have their own transaction.
+ *
+ * <p>The driver sends BEGIN together with the first statement, so a wait for a lock looks like a silent connection. A call
+ * that may wait spends a round trip to tell them apart. A take and a put first try without it, and are cancelled well
+ * before the deadline. Their caller then repeats them with {@code mayWait}, and the connection stays open.
+ */
+record Calls(
+        Database database, String consumer, Inbox.Policy policy, Options options, AtomicBoolean isCommitLate,
+        AtomicInteger latePolls) {
+    /**
+     * @param flags which messages a take has given out
+     * @param place in which database, since a DataSource can route to several (W21)
+     * @param lockTimeout the setting that a batch has replaced; null for a single message
+     */
+    record Taken(List<Boolean> flags, String place, String lockTimeout) {}
 
     /** The most that one call takes or polls. */
     static final int MAX_MESSAGES = 10_000;
+    static final String CANCELLED = "57014";
 
+    private static final int FIRST_TRY_SECONDS = 5;
+    private static final RowMapper<String> TEXT = (row, number) -> row.getString(1);
     private static final String PLACE = "concat_ws(' ', current_database(), inet_server_addr(), inet_server_port())";
+    /** No standby needs a lease (W18). */
+    private static final String LOCAL_COMMIT = "SET LOCAL synchronous_commit = local; ";
+    /** Frees a handler that waits, on a second connection, for a lock of its own batch (W36). */
+    private static final String LIMIT_IDLE_TIME = """
+        CASE WHEN current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1ms' AND '2s'
+            THEN set_config('idle_in_transaction_session_timeout', '2s', true) END""";
 
-    Taken take(Session session, Delivery delivery) {
-        if (database.wasSilentLately()) allowWaiting(session, delivery, setIsolation());
+    Calls(Database database, String consumer, Inbox.Policy policy, Options options) {
+        this(database, consumer, policy, options, new AtomicBoolean(), new AtomicInteger());
+    }
+
+    /** For all whose COMMIT waits for a synchronous standby. */
+    <T> T transaction(Function<Session, T> work) {
+        return database.transaction(isCommitLate, work);
+    }
+
+    Taken take(Session session, Delivery delivery, boolean mayWait) {
+        if (mayWait) allowWaiting(session, delivery, setIsolation());
         var call = call("inbox_take", delivery, "");
-        return take(call.sql, (row, number) -> List.of(row.getBoolean(1)), call.values);
+        RowMapper<Taken> taken = (row, number) -> new Taken(List.of(row.getBoolean(1)), row.getString(2), null);
+        return query(setIsolation() + call.sql + ", " + PLACE, !mayWait, taken, call.values).get(0);
     }
 
     /** Batches that write the same rows deadlock, so one fails instead of waiting (W36). CASE sets the limit first. */
     Taken takeBatch(List<Delivery> deliveries) {
-        var sql = "SELECT CASE WHEN set_config('lock_timeout', '20ms', true) IS NOT NULL THEN "
+        var sql = setIsolation() + "SELECT CASE WHEN set_config('lock_timeout', '20ms', true) IS NOT NULL THEN "
             + database.qualified("inbox_take_batch")
-            + "(?, ?::text[], ?::text[], ?::bytea[], ?::text[], ?::bigint[], ?::bytea[], ?::jsonb[]) END";
+            + "(?, ?::text[], ?::text[], ?::bytea[], ?::text[], ?::bigint[], ?::bytea[], ?::jsonb[]) END, "
+            + PLACE + ", usual, " + LIMIT_IDLE_TIME + " FROM current_setting('lock_timeout') usual";
+        RowMapper<Taken> taken = (row, number) ->
+            new Taken(List.of((Boolean[]) row.getArray(1).getArray()), row.getString(2), row.getString(3));
         var all = deliveries.stream().map(Delivery::message).toList();
         var hasContent = !deliveries.get(0).isPolled();
-        return take(sql, (row, number) -> List.of((Boolean[]) row.getArray(1).getArray()),
+        return query(sql, false, taken,
             consumer,
             all.stream().map(Message::id).toArray(String[]::new),
             optional(all, Message::context, String[]::new),
@@ -46,19 +83,19 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
             optional(all, Message::type, String[]::new),
             optional(all, Message::position, Long[]::new),
             hasContent ? optional(all, Message::key, byte[][]::new) : null,
-            hasContent ? optional(all, Message::headers, String[]::new) : null);
+            hasContent ? optional(all, Message::headers, String[]::new) : null).get(0);
     }
 
-    private Taken take(String sql, RowMapper<List<Boolean>> flags, Object... values) {
-        PreparedStatementCallback<Taken> take = statement -> {
+    /** SET statements before the query share its round trip. */
+    private <T> List<T> query(String sql, boolean isFirstTry, RowMapper<T> mapper, Object... values) {
+        PreparedStatementCallback<List<T>> query = statement -> {
             new ArgumentPreparedStatementSetter(values).setValues(statement);
-            if (!statement.execute()) statement.getMoreResults();
-            try (var row = statement.getResultSet()) {
-                row.next();
-                return new Taken(flags.mapRow(row, 0), row.getString(2));
-            }
+            if (isFirstTry) statement.setQueryTimeout(FIRST_TRY_SECONDS);
+            var hasRows = statement.execute();
+            while (!hasRows) hasRows = statement.getMoreResults();
+            return new RowMapperResultSetExtractor<>(mapper).extractData(statement.getResultSet());
         };
-        return database.jdbc().execute(setIsolation() + sql + ", " + PLACE, take);
+        return database.jdbc().execute(sql, query);
     }
 
     /** It travels with the first statement. Spring would need three round trips, and would change the whole session. */
@@ -73,16 +110,20 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return Arrays.stream(values).allMatch(Objects::isNull) ? null : values;
     }
 
-    /** Also sets the deadline of the COMMIT, which runs the handler's deferred triggers. */
-    void done(Session session, Delivery delivery) {
+    /** The COMMIT runs the handlers' deferred triggers, so they get its deadline, and the usual lock_timeout. */
+    void done(Session session, Delivery delivery, Taken taken) {
         session.limit(Session.DEADLINE);
-        PreparedStatementCallback<Boolean> execute = PreparedStatement::execute;
-        database.jdbc().execute("SELECT " + database.qualified("inbox_done") + "()", execute);
-        session.limit(longestWait(delivery));
+        var sql = "SELECT " + database.qualified("inbox_done") + "()";
+        if (taken.lockTimeout == null) {
+            query(sql, false, TEXT);
+        } else {
+            query(sql + ", set_config('lock_timeout', ?, true)", false, TEXT, taken.lockTimeout);
+        }
+        session.limitCommit(longestWait(delivery));
     }
 
-    void put(Delivery delivery) {
-        run(call("inbox_put", delivery, ""), delivery, database.wasSilentLately());
+    void put(Delivery delivery, boolean mayWait) {
+        run(call("inbox_put", delivery, ""), delivery, mayWait);
     }
 
     void putInTransaction(Delivery delivery) {
@@ -100,40 +141,41 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return run(call("inbox_postpone", delivery, ", delay => ?::interval", delay.toString()), delivery, true);
     }
 
-    /** Returns whether it has ended the lease, and with it that of the context. */
-    boolean giveBack(Delivery delivery, boolean mayWait) {
+    /** Returns whether it has ended the lease of the whole run. Another process may be running the message (W26). */
+    boolean giveBack(Delivery delivery) {
         var call = call("inbox_postpone", delivery, ", delay => '0'");
-        return database.transaction(session -> {
-            if (!mayWait) database.jdbc().execute("SET LOCAL lock_timeout = '200ms'");
-            return "retry".equals(database.jdbc().queryForObject(call.sql, String.class, call.values));
-        });
+        var sql = LOCAL_COMMIT + "SET LOCAL lock_timeout = '250ms'; " + call.sql;
+        return database.transaction(session -> query(sql, false, TEXT, call.values)).contains("retry");
     }
 
     List<Delivery> poll(int count, int perContext) {
-        var sql = "SELECT id, context, payload, type, \"position\", message_key, headers, attempts, alone FROM "
+        var sql = LOCAL_COMMIT + "SELECT id, context, payload, type, \"position\", message_key, headers, attempts, alone FROM "
             + database.qualified("inbox_poll") + "(?, ?, ?::interval, ?, ?::interval, max_per_context => ?)";
-        return database.transaction(session -> database.jdbc().query(sql, (row, number) -> {
-            var message = new Message(row.getString("id"), row.getString("context"), row.getBytes("payload"),
-                row.getString("type"), row.getObject("position", Long.class), row.getBytes("message_key"),
-                row.getString("headers"), row.getInt("attempts"));
-            return new Delivery(message, true, row.getBoolean("alone"));
-        }, consumer, count, policy.lease().toString(), policy.maxAttempts(), policy.backoff().toString(), perContext));
+        RowMapper<Delivery> delivery = (row, number) -> new Delivery(
+            new Message(row.getString("id"), row.getString("context"), row.getBytes("payload"), row.getString("type"),
+                row.getObject("position", Long.class), row.getBytes("message_key"), row.getString("headers"),
+                row.getInt("attempts")),
+            true, row.getBoolean("alone"));
+        var late = latePolls.getAndSet(0);
+        try {
+            return database.transaction(session -> {
+                session.limit(policy.lease().plus(Session.DEADLINE).multipliedBy(1L << Math.min(late, 16)));
+                return query(sql, false, delivery, consumer, count, policy.lease().toString(), policy.maxAttempts(),
+                    policy.backoff().toString(), perContext);
+            });
+        } catch (RuntimeException error) {
+            if (Errors.isSilence(error)) latePolls.set(late + 1);
+            throw error;
+        }
     }
 
     private String run(Call call, Delivery delivery, boolean mayWait) {
-        return database.transaction(session -> {
+        return transaction(session -> {
             if (mayWait) allowWaiting(session, delivery, "");
-            return database.jdbc().queryForObject(call.sql, String.class, call.values);
+            return query(call.sql, !mayWait, TEXT, call.values).get(0);
         });
     }
 
-    /**
-     * Lets the next statement wait for another handler's locks. The driver sends BEGIN together with the first statement,
-     * so it takes a round trip to see that the connection is not silent.
-     *
-     * <p>A take and a put save that round trip, and keep the short deadline, until some deadline has passed. The one that
-     * has missed it is then repeated.
-     */
     private void allowWaiting(Session session, Delivery delivery, String prelude) {
         database.jdbc().execute(prelude + "SELECT");
         session.limit(longestWait(delivery));

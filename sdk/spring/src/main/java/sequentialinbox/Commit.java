@@ -1,6 +1,7 @@
 package sequentialinbox;
 
 import java.util.concurrent.CopyOnWriteArrayList;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.TransactionStatus;
@@ -36,7 +37,9 @@ final class Commit implements TransactionSynchronization {
     private final TransactionStatus transaction;
     private final Session session;
     private final Runnable done;
+    private final long callbacksBefore = countCallbacks();
     private HibernateCommit hibernate;
+    private boolean isFinishing;
     private boolean isDone;
     private boolean isCommitted;
 
@@ -55,6 +58,22 @@ final class Commit implements TransactionSynchronization {
         TransactionSynchronizationManager.registerSynchronization(commit);
         if (HAS_HIBERNATE) commit.hibernate = HibernateCommit.register(manager, commit);
         return commit;
+    }
+
+    /** Whether a handler has left something for the commit. Of other JPA providers than Hibernate, that is unknown. */
+    boolean hasWork() {
+        if (countCallbacks() > callbacksBefore) return true;
+        return hibernate == null ? !(manager instanceof DataSourceTransactionManager) : hibernate.hasWork();
+    }
+
+    /** The starter's own do not count. */
+    private static long countCallbacks() {
+        return TransactionSynchronizationManager.getSynchronizations().stream()
+            .filter(it -> !it.getClass().getPackageName().equals(Commit.class.getPackageName())).count();
+    }
+
+    void clearEntities() {
+        if (hibernate != null) hibernate.clearEntities();
     }
 
     /** The application can add listeners at any time. The list is replaced, because other threads iterate over it. */
@@ -87,8 +106,14 @@ final class Commit implements TransactionSynchronization {
     void finish() {
         // Spring looks at this mark before the callbacks run, so it would commit in spite of theirs.
         if (transaction.isRollbackOnly()) throw new IllegalStateException(ROLLBACK_ONLY);
+        isFinishing = true;
         done.run();
         isDone = true;
+    }
+
+    /** Whether the application's code has all run. */
+    boolean isFinishing() {
+        return isFinishing;
     }
 
     void committed() {

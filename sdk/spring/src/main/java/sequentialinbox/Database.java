@@ -1,23 +1,17 @@
 package sequentialinbox;
 
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.util.Assert;
 
 /** The inbox in one schema of one database. */
 final class Database {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
-    /** For so long after a missed deadline, takes and puts pay a round trip to tell a wait from a silent connection. */
-    private static final long WARY_MILLIS = 600_000;
-
     private final JdbcTemplate jdbc;
     private final TransactionRunner transactions;
     private final String schema;
-    private volatile long waryUntil = Long.MIN_VALUE;
 
     Database(JdbcTemplate jdbc, TransactionRunner transactions, String schema) {
         Assert.hasLength(schema, "inbox.schema must not be empty");
@@ -43,9 +37,14 @@ final class Database {
         return '"' + schema.replace("\"", "\"\"") + "\"." + name;
     }
 
-    /** Runs the work in a new transaction, whose statements have a deadline. */
+    /** Its COMMIT always has a deadline. */
     <T> T transaction(Function<Session, T> work) {
-        var session = new Session(transactions.dataSource());
+        return transaction(new AtomicBoolean(), work);
+    }
+
+    /** Runs the work in a new transaction, whose statements have a deadline. See {@link Session} for the flag. */
+    <T> T transaction(AtomicBoolean isCommitLate, Function<Session, T> work) {
+        var session = new Session(transactions.dataSource(), isCommitLate);
         var failure = new AtomicReference<RuntimeException>();
         try {
             var result = transactions.run(() -> {
@@ -55,6 +54,8 @@ final class Database {
                 } catch (RuntimeException error) {
                     // If the connection is lost, the rollback fails too, and Spring would throw only that error.
                     failure.set(error);
+                    // After a failover, a connection to the old primary stays healthy, but cannot write (W24).
+                    if (Errors.hasSqlstate(error, Errors.READ_ONLY)) session.close();
                     TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
                     return null;
                 }
@@ -63,43 +64,28 @@ final class Database {
         } catch (RuntimeException error) {
             if (!failure.compareAndSet(null, error)) failure.get().addSuppressed(error);
         }
-        if (session.wasSilent(failure.get())) leaveSilentServer(session);
-        leaveReadOnlyServer(failure.get());
+        session.afterFailure(failure.get());
         throw failure.get();
-    }
-
-    boolean wasSilentLately() {
-        return Time.now() < waryUntil;
-    }
-
-    /** The pool's other connections are probably silent too, and its own check would wait for each of them in turn. */
-    private void leaveSilentServer(Session session) {
-        log.warn("the database has not answered before the deadline, so the pool's connections are replaced");
-        waryUntil = Time.now() + WARY_MILLIS;
-        session.cancelInBackground();
-        Pools.replaceAll(transactions.dataSource());
-    }
-
-    /** After a failover, the pool's connections to the old primary stay healthy, but cannot write. */
-    void leaveReadOnlyServer(Throwable error) {
-        if (Errors.hasSqlstate(error, "25006")) Pools.replaceAll(transactions.dataSource());
     }
 
     void install() {
         Installer.install(this, schema);
     }
 
-    /** Throws only if the server says that the inbox is missing, and not during an outage. */
-    void checkInstalled() {
+    /** Throws only if no poll can succeed, and not during an outage. */
+    void checkCanPoll() {
         try {
             transaction(session -> jdbc.queryForList("SELECT FROM " + qualified("inbox_poll") + "('') LIMIT 0"));
         } catch (RuntimeException error) {
-            throwIfNotInstalled(error);
+            throwIfCannotPoll(error);
         }
     }
 
-    /** For the error of a poll. */
-    void throwIfNotInstalled(RuntimeException error) {
+    /** For the error of a poll (W25). */
+    void throwIfCannotPoll(RuntimeException error) {
+        if (Errors.hasSqlstate(error, "42501")) {
+            throw new IllegalStateException("the role may not poll the inbox: call inbox_grant(role, 'consumer')", error);
+        }
         if (!Errors.hasSqlstate(error, "3F000", "42883")) return;
         throw new IllegalStateException("the inbox is not installed in the schema \"" + schema + "\": install it with"
             + " a migration or Inbox.install(), or set inbox.schema", error);

@@ -18,6 +18,13 @@ record Delivery(Message message, boolean isPolled, boolean isAlone) {
         return new Delivery(stored, false, false);
     }
 
+    /** For a handler, which may change the arrays. They are still needed for a repeat, or to store the message. */
+    Message copyOfMessage() {
+        var m = message;
+        return new Message(m.id(), m.context(), m.payload() == null ? null : m.payload().clone(), m.type(), m.position(),
+            m.key() == null ? null : m.key().clone(), m.headers(), m.attempts());
+    }
+
     boolean isInContextOf(Delivery other) {
         return message.context() != null && message.context().equals(other.message.context());
     }

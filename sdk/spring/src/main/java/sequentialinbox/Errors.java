@@ -16,6 +16,9 @@ import org.springframework.transaction.CannotCreateTransactionException;
 
 /** Reads an error together with its causes, because ORMs and proxies wrap errors. */
 final class Errors {
+    static final String READ_ONLY = "25006";
+    static final String DISK_FULL = "53100";
+
     private static final Set<String> OPTIMISTIC_LOCKS = Set.of(
         "jakarta.persistence.OptimisticLockException",
         "org.hibernate.StaleStateException",
@@ -70,13 +73,14 @@ final class Errors {
             && sql.getCause() instanceof SocketTimeoutException);
     }
 
-    /** Whether a connection that the pool has handed out is dead or silent, or leads to a demoted primary. */
-    static boolean isBadConnection(Throwable error) {
-        return !isUnreachable(error) && sqlstate(error).filter(it -> it.matches("08...|57P..|25006|25P03")).isPresent();
+    /** Whether a connection that the pool has handed out is dead or silent. */
+    static boolean isLostConnection(Throwable error) {
+        return !isUnreachable(error) && sqlstate(error).filter(it -> it.matches("08...|57P..|25P03")).isPresent();
     }
 
+    /** For the error of one of our own calls. */
     static boolean isOutage(Throwable error) {
-        return isUnreachable(error) || isBadConnection(error);
+        return isUnreachable(error) || isLostConnection(error) || hasSqlstate(error, READ_ONLY, DISK_FULL);
     }
 
     private static boolean isUnreachable(Throwable error) {

@@ -41,15 +41,20 @@ final class Gate {
             } finally {
                 leave();
             }
-            awaitOtherPolls(due.get(0));
-            return due;
+            if (awaitOtherPolls(lease)) return due;
+            try {
+                giveBack.accept(due); // before its lease expires, and counts as a crash
+            } finally {
+                open(due.get(0));
+            }
         }
         return List.of();
     }
 
     /** Does nothing unless this delivery has closed the gate. All that have waited count as polling from now on. */
+    @SuppressWarnings("ReferenceEquality") // a later poll of the same message is another delivery
     synchronized void open(Delivery ended) {
-        if (!isClosedBy(ended)) return;
+        if (suspect != ended) return;
         suspect = null;
         polling += waiting;
         waiting = 0;
@@ -71,7 +76,9 @@ final class Gate {
         var isAdmitted = false;
         waiting++;
         try {
-            waitWhile(() -> openings == opening && isWanted.getAsBoolean());
+            while (openings == opening && isWanted.getAsBoolean()) {
+                if (!waitUntil(opensAt)) open(suspect);
+            }
             isAdmitted = openings != opening;
             return isAdmitted;
         } finally {
@@ -95,25 +102,19 @@ final class Gate {
         return true;
     }
 
-    /** They may hold suspects too, until they have given them back. */
-    private synchronized void awaitOtherPolls(Delivery polled) throws InterruptedException {
-        waitWhile(() -> polling > 0 && isClosedBy(polled));
-    }
-
-    /** Opens the gate when the suspect's lease ends, which must make the condition false. */
-    private void waitWhile(BooleanSupplier condition) throws InterruptedException {
-        while (condition.getAsBoolean()) {
-            var left = opensAt - Time.now();
-            if (left > 0) {
-                wait(left);
-            } else {
-                open(suspect);
-            }
+    /** They may hold suspects too, until they have given them back. Returns false after half a lease. */
+    private synchronized boolean awaitOtherPolls(Duration lease) throws InterruptedException {
+        var until = Time.now() + lease.toMillis() / 2;
+        while (polling > 0) {
+            if (!waitUntil(until)) return false;
         }
+        return true;
     }
 
-    @SuppressWarnings("ReferenceEquality") // a later poll of the same message is another delivery
-    private boolean isClosedBy(Delivery delivery) {
-        return suspect == delivery;
+    /** Returns false if that time has passed. */
+    private boolean waitUntil(long time) throws InterruptedException {
+        var left = time - Time.now();
+        if (left > 0) wait(left);
+        return left > 0;
     }
 }

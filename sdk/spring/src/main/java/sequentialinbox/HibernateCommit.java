@@ -2,8 +2,10 @@ package sequentialinbox;
 
 import jakarta.transaction.Status;
 import jakarta.transaction.Synchronization;
+import java.util.stream.Stream;
 import org.hibernate.engine.spi.SessionImplementor;
-import org.hibernate.resource.transaction.spi.TransactionCoordinator;
+import org.hibernate.event.spi.EventType;
+import org.hibernate.resource.transaction.internal.SynchronizationRegistryStandardImpl;
 import org.hibernate.resource.transaction.spi.TransactionObserver;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.PlatformTransactionManager;
@@ -15,11 +17,11 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * callbacks, its interceptor, its synchronizations, and last of all its observers.
  */
 final class HibernateCommit implements TransactionObserver {
-    private final TransactionCoordinator coordinator;
+    private final SessionImplementor session;
     private final Commit commit;
 
-    private HibernateCommit(TransactionCoordinator coordinator, Commit commit) {
-        this.coordinator = coordinator;
+    private HibernateCommit(SessionImplementor session, Commit commit) {
+        this.session = session;
         this.commit = commit;
     }
 
@@ -38,16 +40,38 @@ final class HibernateCommit implements TransactionObserver {
                 if (status == Status.STATUS_COMMITTED) commit.committed();
             }
         });
-        return new HibernateCommit(session.getTransactionCoordinator(), commit);
+        return new HibernateCommit(session, commit);
+    }
+
+    /** Optimistic lock modes and Envers act before the commit, and caches and some listeners after it. */
+    boolean hasWork() {
+        var actions = session.getActionQueue();
+        var callbacks = (SynchronizationRegistryStandardImpl) session.getTransactionCoordinator().getLocalSynchronizations();
+        return actions.hasBeforeTransactionActions() || (actions.hasAfterTransactionActions() && hasCacheOrListener())
+            || callbacks.getNumberOfRegisteredSynchronizations() > 1;
+    }
+
+    /** Without these, the action that each bulk update leaves does nothing. */
+    private boolean hasCacheOrListener() {
+        var options = session.getFactory().getSessionFactoryOptions();
+        var listeners = session.getFactory().getEventEngine().getListenerRegistry();
+        return options.isSecondLevelCacheEnabled() || options.isQueryCacheEnabled()
+            || Stream.<EventType<?>>of(
+                    EventType.POST_COMMIT_INSERT, EventType.POST_COMMIT_UPDATE, EventType.POST_COMMIT_DELETE)
+                .anyMatch(it -> !listeners.getEventListenerGroup(it).isEmpty());
+    }
+
+    void clearEntities() {
+        session.clear();
     }
 
     void observe() {
-        coordinator.addObserver(this);
+        session.getTransactionCoordinator().addObserver(this);
     }
 
     /** With open-in-view, the session outlives the transaction. */
     void close() {
-        coordinator.removeObserver(this);
+        session.getTransactionCoordinator().removeObserver(this);
     }
 
     @Override

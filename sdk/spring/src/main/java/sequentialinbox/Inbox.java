@@ -1,6 +1,7 @@
 package sequentialinbox;
 
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
@@ -60,7 +61,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         /**
          * For a record whose id, context, type or position is elsewhere, such as in its payload. The identifier gets what
-         * {@link #ordered} returns. If it fails, the message becomes a dead letter, unless the cause is an I/O error.
+         * {@link #ordered} returns. If it throws {@link Permanent}, or an error that {@link #parse} takes for bad content,
+         * the message becomes a dead letter. After any other error, this throws, and the record must be repeated.
          */
         public static Message of(ConsumerRecord<byte[], byte[]> record, Identifier identifier) {
             return KafkaRecords.identify(record, Objects.requireNonNull(identifier, "identifier"));
@@ -78,6 +80,21 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          */
         public <T> T parse(Parser<T> parser) {
             return Payloads.parse(payload, parser);
+        }
+
+        /** Compares the contents of the arrays, because a handler gets copies. */
+        @Override
+        public boolean equals(Object other) {
+            return other instanceof Message message && Arrays.deepEquals(fields(), message.fields());
+        }
+
+        @Override
+        public int hashCode() {
+            return Arrays.deepHashCode(fields());
+        }
+
+        private Object[] fields() {
+            return new Object[] {id, context, payload, type, position, key, headers, attempts};
         }
     }
 
@@ -236,11 +253,11 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
      */
     public final class Consumer {
         private final Processor processor;
-        private final Batches batches;
+        private final BatchSize size;
 
         private Consumer(Calls calls, Handler handler) {
             processor = new Processor(calls, handler, running, telemetry);
-            batches = new Batches(processor, BatchSize.forBroker(calls.options()), null);
+            size = BatchSize.forBroker(calls.options());
         }
 
         /**
@@ -297,7 +314,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         public List<Outcome> processBatch(List<Message> messages) {
             var deliveries = messages.stream().map(it -> Delivery.of(it, telemetry)).toList();
             if (deliveries.isEmpty()) return List.of();
-            var outcomes = inOwnTransaction(deliveries.get(0), () -> batches.processAll(deliveries));
+            var outcomes = inOwnTransaction(deliveries.get(0), () -> new Batches(processor, size, null).processAll(deliveries));
             tellWorkers(outcomes);
             return outcomes;
         }
@@ -333,7 +350,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         /**
          * Processes stored messages in so many threads while the application runs. Retries need this too. If the inbox
-         * is not installed, or another handler works under this name, the application does not start.
+         * is not installed, the role may not poll, or another handler has this name, the application does not start.
          */
         public Consumer work(int concurrency) {
             Assert.isTrue(concurrency >= 1, "the concurrency must be at least 1");
@@ -342,8 +359,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * For a liveness probe: whether {@link #work} runs, and not all of its threads are held by handlers that have
-         * outlived their leases. It stays true while the database is down, because a restart would not help.
+         * For a liveness probe: whether {@link #work} runs, and is not held up by handlers that have outlived their
+         * leases. It stays true while the database is down, because a restart would not help.
          */
         public boolean isAlive() {
             return workers.isAlive(processor);

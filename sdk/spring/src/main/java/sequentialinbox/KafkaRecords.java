@@ -32,7 +32,7 @@ final class KafkaRecords {
             var it = identifier.identify(m);
             return new Message(it.id(), it.context(), m.payload(), it.type(), it.position(), m.key(), m.headers());
         } catch (Exception | StackOverflowError error) {
-            if (Payloads.isOutage(error)) {
+            if (!Payloads.isPermanent(error)) {
                 var reason = "cannot identify the record " + m.header("kafka_record");
                 if (Listeners.wouldKafkaSkip()) throw new Listeners.Stop(reason, error);
                 throw new IllegalStateException(reason, error);

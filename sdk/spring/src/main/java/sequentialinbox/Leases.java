@@ -1,6 +1,6 @@
 package sequentialinbox;
 
-import java.util.HashSet;
+import java.util.ArrayDeque;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Queue;
@@ -21,8 +21,8 @@ final class Leases {
 
     private final Calls calls;
     /** Those that wait for the end of an outage. They stay few, because no poll starts before they are given back. */
-    private final Queue<Delivery> pending = new ConcurrentLinkedQueue<>();
-    /** Those whose last attempt has met an outage. Guarded by this object. */
+    private final Queue<Delivery> owed = new ConcurrentLinkedQueue<>();
+    /** Those whose last handler has lost its connection. Guarded by this object. */
     private final Set<Key> interrupted = new LinkedHashSet<>();
 
     Leases(Calls calls) {
@@ -30,47 +30,49 @@ final class Leases {
     }
 
     void giveBack(List<Delivery> deliveries) {
-        var freedContexts = new HashSet<String>();
-        for (int i = 0; i < deliveries.size(); i++) {
-            var delivery = deliveries.get(i);
-            var context = delivery.message().context();
-            try {
-                if (freedContexts.contains(context)) continue;
-                if (calls.giveBack(delivery, true) && context != null) freedContexts.add(context);
-            } catch (RuntimeException error) {
-                if (Errors.isOutage(error)) {
-                    pending.addAll(deliveries.subList(i, deliveries.size()));
-                    return;
-                }
-                leave(delivery, error);
-            }
+        var left = new ArrayDeque<>(deliveries);
+        try {
+            giveBackAll(left);
+        } catch (RuntimeException outage) {
+            owed.addAll(left);
         }
     }
 
-    /** A message that meets an outage twice in a row may be its cause, so it is left to its lease (W30). */
-    synchronized void giveBackAfterOutage(List<Delivery> deliveries, RuntimeException error) {
-        log.warn("{}: an outage has interrupted message {}: {}",
-            calls.consumer(), deliveries.get(0).message().id(), Errors.describe(error));
-        for (var delivery : deliveries) {
-            if (interrupted.add(new Key(delivery))) {
-                pending.add(delivery);
-            } else {
-                leave(delivery, error);
-            }
-            if (interrupted.size() > Calls.MAX_MESSAGES) interrupted.remove(interrupted.iterator().next());
+    /** The inbox could not be told of the first message. If it keeps losing its connection, it may be the cause (W30). */
+    void afterError(List<Delivery> deliveries, RuntimeException error, boolean hasLostConnection) {
+        var first = deliveries.get(0);
+        if (!Errors.isOutage(error) || (hasLostConnection && wasInterrupted(first))) {
+            leave(first, error);
+        } else {
+            log.warn("{}: message {} will be given back: {}", calls.consumer(), first.message().id(), Errors.describe(error));
+            owed.add(first);
         }
+        owed.addAll(deliveries.subList(1, deliveries.size()));
     }
 
-    /** Throws while the outage lasts. Another process may be running a message by now, so it does not wait for locks. */
-    void giveBackPending() {
-        for (var delivery = pending.peek(); delivery != null; delivery = pending.peek()) {
+    private synchronized boolean wasInterrupted(Delivery delivery) {
+        if (interrupted.size() > Calls.MAX_MESSAGES) interrupted.remove(interrupted.iterator().next());
+        return !interrupted.add(new Key(delivery));
+    }
+
+    /** Throws while the outage lasts. */
+    void giveBackOwed() {
+        giveBackAll(owed);
+    }
+
+    /** If a message has committed unnoticed, the next one of its run has the lease. */
+    private void giveBackAll(Queue<Delivery> left) {
+        while (!left.isEmpty()) {
+            var first = left.element();
+            var hasRunEnded = true;
             try {
-                calls.giveBack(delivery, false);
+                hasRunEnded = calls.giveBack(first);
             } catch (RuntimeException error) {
                 if (Errors.isOutage(error)) throw error;
-                leave(delivery, error);
+                leave(first, error);
             }
-            pending.remove();
+            left.remove();
+            if (hasRunEnded) left.removeIf(first::isInContextOf);
         }
     }
 
@@ -78,7 +80,7 @@ final class Leases {
         if (!interrupted.isEmpty()) deliveries.forEach(it -> interrupted.remove(new Key(it)));
     }
 
-    void leave(Delivery delivery, RuntimeException error) {
+    private void leave(Delivery delivery, RuntimeException error) {
         log.warn("{}: message {} waits for its lease: {}", calls.consumer(), delivery.message().id(), Errors.describe(error));
     }
 }

@@ -7,18 +7,12 @@ import org.springframework.boot.jdbc.DataSourceUnwrapper;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.util.ClassUtils;
 
-/** Replaces pooled connections, for which JDBC has no call. With a pool other than HikariCP, it does nothing. */
+/** What JDBC cannot ask of a pool. With a pool other than HikariCP, it does nothing. */
 final class Pools {
     private static final boolean HAS_HIKARI =
         ClassUtils.isPresent("com.zaxxer.hikari.HikariDataSource", Pools.class.getClassLoader());
 
     private Pools() {}
-
-    /** Connections that are in use are replaced when they return. */
-    static void replaceAll(DataSource dataSource) {
-        var pool = hikari(dataSource);
-        if (pool != null && pool.isRunning()) pool.getHikariPoolMXBean().softEvictConnections();
-    }
 
     /** Frees the place of a connection that may never return. */
     static void replace(DataSource dataSource, Connection connection) {

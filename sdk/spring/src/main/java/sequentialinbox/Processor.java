@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Stream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -19,6 +20,7 @@ final class Processor {
     /** A delay of 0 gives a message back. It would keep its place at the front, and starve the others (W9). */
     private static final Duration SHORTEST_DELAY = Duration.ofMillis(100);
     private static final int PUT_REPEATS = 20;
+    private static final int PUT_REPEATS_IF_READ_ONLY = 2;
     private static final long PUT_MILLIS = 30_000;
 
     private final Calls calls;
@@ -26,6 +28,7 @@ final class Processor {
     private final RunningHandlers running;
     private final Telemetry telemetry;
     private final Set<Method> checkedMethods = ConcurrentHashMap.newKeySet();
+    private final AtomicBoolean hasWarnedOfBatches = new AtomicBoolean();
     private volatile long shortDelaysEndAt = Long.MIN_VALUE;
 
     Processor(Calls calls, Inbox.Handler handler, RunningHandlers running, Telemetry telemetry) {
@@ -68,17 +71,18 @@ final class Processor {
     }
 
     private Outcome process(Delivery delivery, Span span, Attempt.Owner owner) {
-        var couldWait = calls.database().wasSilentLately();
-        var result = attempt(List.of(delivery), List.of(span), owner);
-        // The take may have been waiting for another handler, which it now can: see Calls.allowWaiting.
-        if (!couldWait && result.taken().isEmpty() && Errors.isSilence(result.error())) {
-            result = attempt(List.of(delivery), List.of(span), owner);
+        var result = attempt(List.of(delivery), List.of(span), owner, false);
+        if (result.taken().isEmpty() && Errors.hasSqlstate(result.error(), Calls.CANCELLED)) {
+            result = attempt(List.of(delivery), List.of(span), owner, true);
         }
         var isTaken = result.taken().contains(true);
         if (!result.hasFailed()) return isTaken ? Outcome.PROCESSED : Outcome.NOT_TAKEN;
-        if (!(Errors.decision(result.error()).orElse(null) instanceof Inbox.Postpone request)) {
+        var decision = Errors.decision(result.error());
+        if (!(decision.orElse(null) instanceof Inbox.Postpone request)) {
             span.fail(result.error());
-            return fail(delivery, result.error(), isTaken);
+            var isToBlame = isTaken && (decision.isPresent() || !result.isOutage());
+            if (isToBlame && owner != null && Errors.isLostConnection(result.error())) owner.onLostConnection();
+            return fail(delivery, result.error(), isToBlame);
         }
         if (request.delay.compareTo(SHORTEST_DELAY) >= 0) return postpone(delivery, request.delay);
         var outcome = postpone(delivery, SHORTEST_DELAY);
@@ -91,7 +95,7 @@ final class Processor {
         var spans = deliveries.stream().map(it -> telemetry.span(calls.consumer(), it)).toList();
         Attempt.Result result = null;
         try {
-            result = attempt(deliveries, spans, owner);
+            result = attempt(deliveries, spans, owner, false);
             return result;
         } finally {
             for (int i = 0; i < spans.size(); i++) {
@@ -104,11 +108,15 @@ final class Processor {
         }
     }
 
-    private Attempt.Result attempt(List<Delivery> deliveries, List<Span> spans, Attempt.Owner owner) {
-        var result = new Attempt(this, deliveries, spans).run(owner);
-        if (result.hasFailed()) {
-            calls.database().leaveReadOnlyServer(result.error());
-        } else if (result.error() != null) {
+    void warnOfFailingBatches(Throwable error) {
+        if (hasWarnedOfBatches.getAndSet(true)) return;
+        log.warn("{}: batches keep failing, and are now seldom tried: {}", calls.consumer(),
+            error instanceof Attempt.Unfit ? error.getMessage() : Errors.describe(error));
+    }
+
+    private Attempt.Result attempt(List<Delivery> deliveries, List<Span> spans, Attempt.Owner owner, boolean mayWait) {
+        var result = new Attempt(this, deliveries, spans, mayWait).run(owner);
+        if (result.isCommitted() && result.error() != null) {
             log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
                 calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
         }
@@ -130,23 +138,29 @@ final class Processor {
     /** A put is idempotent, so it is repeated if the pool has handed out a bad connection (W29). */
     void put(Delivery delivery) {
         var startedAt = Time.now();
+        var mayWait = false;
+        var readOnly = 0;
         for (int repeats = 0; ; repeats++) {
             try {
-                calls.put(delivery);
+                calls.put(delivery, mayWait);
                 return;
             } catch (RuntimeException error) {
                 if (Errors.sqlstate(error).filter(it -> it.startsWith("22") || it.equals("42704")).isPresent()) {
                     fail(delivery, error, true); // the message is invalid
                     return;
                 }
-                if (!Errors.isBadConnection(error) || repeats == PUT_REPEATS || Time.since(startedAt) > PUT_MILLIS) {
-                    throw error;
+                if (!mayWait && Errors.hasSqlstate(error, Calls.CANCELLED)) {
+                    mayWait = true;
+                    continue;
                 }
+                var mayHelp = Errors.hasSqlstate(error, Errors.READ_ONLY)
+                    ? readOnly++ < PUT_REPEATS_IF_READ_ONLY : Errors.isLostConnection(error);
+                if (!mayHelp || repeats >= PUT_REPEATS || Time.since(startedAt) > PUT_MILLIS) throw error;
             }
         }
     }
 
-    /** An error before the handler has started is not the message's fault, so it uses no attempt. */
+    /** A failed take or an outage is not the message's fault, so it uses no attempt. */
     private Outcome fail(Delivery delivery, Throwable error, boolean isToBlame) {
         Outcome outcome = null;
         try {

@@ -1,11 +1,11 @@
 package sequentialinbox;
 
+import java.net.SocketTimeoutException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
-import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
-import org.postgresql.PGConnection;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
 import org.slf4j.Logger;
@@ -18,6 +18,8 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 /**
  * The connection of one of our transactions, and the deadline of its statements (W28). The deadline is the socket's read
  * timeout, which costs neither a thread nor a round trip. When it passes, the driver closes the connection.
+ *
+ * <p>A COMMIT is never cancelled, because it would stop waiting for the standby and report success (W40).
  */
 final class Session implements TransactionSynchronization {
     static final Duration DEADLINE = Duration.ofSeconds(10);
@@ -25,15 +27,22 @@ final class Session implements TransactionSynchronization {
     private static final Logger log = LoggerFactory.getLogger(Inbox.class);
 
     private final DataSource dataSource;
+    /** The consumer has left a COMMIT waiting. So that no more pile up, the next ones have no deadline. */
+    private final AtomicBoolean isCommitLate;
     private Connection connection;
     private BaseConnection driver;
     /** The application's own timeout. As in JDBC, 0 means none. */
     private int usualMillis;
-    /** Guarded by this object, because {@link #abort} must not hit the connection's next user. */
+    private boolean willCommit;
+    private long timesOutAt;
+    private SQLException lostCommit;
+    // These are guarded by this object, because abort() must hit neither the connection's next user nor a COMMIT.
     private boolean isOurs;
+    private boolean isCommitting;
 
-    Session(DataSource dataSource) {
+    Session(DataSource dataSource, AtomicBoolean isCommitLate) {
         this.dataSource = dataSource;
+        this.isCommitLate = isCommitLate;
     }
 
     /** Call it first in the transaction. */
@@ -51,11 +60,23 @@ final class Session implements TransactionSynchronization {
     }
 
     /** Sets the deadline of each following statement. With null, only the application's own timeout applies. */
-    void limit(Duration deadline) {
+    synchronized void limit(Duration deadline) {
+        isCommitting = false;
+        setTimeout(deadline);
+    }
+
+    /** The next statement is COMMIT. */
+    synchronized void limitCommit(Duration deadline) {
+        isCommitting = true;
+        setTimeout(isCommitLate.get() ? null : deadline);
+    }
+
+    private void setTimeout(Duration deadline) {
         var millis = deadline == null ? 0 : (int) Math.min(deadline.toMillis(), Integer.MAX_VALUE);
+        var shorter = millis == 0 || usualMillis == 0 ? Math.max(millis, usualMillis) : Math.min(millis, usualMillis);
+        timesOutAt = shorter == 0 ? Long.MAX_VALUE : Time.now() + shorter;
         try {
-            connection.setNetworkTimeout(Runnable::run,
-                millis == 0 || usualMillis == 0 ? Math.max(millis, usualMillis) : Math.min(millis, usualMillis));
+            connection.setNetworkTimeout(Runnable::run, shorter);
         } catch (SQLException closed) {
             log.trace("the next statement will report this", closed);
         }
@@ -76,35 +97,37 @@ final class Session implements TransactionSynchronization {
         return connection.getTransactionIsolation();
     }
 
-    /** Whether this error means that a deadline of this connection has passed. */
-    boolean wasSilent(Throwable error) {
-        return driver != null && Errors.isSilence(error) && driver.getQueryExecutor().isClosed();
-    }
-
-    /** For a closed connection, whose statement would otherwise go on waiting for a lock. It does not block. */
-    void cancelInBackground() {
-        var unused = CompletableFuture.runAsync(() -> {
-            try {
-                driver.getQueryExecutor().sendQueryCancel();
-            } catch (SQLException error) {
-                log.debug("cannot cancel a statement", error);
-            }
-        }, Attempt.THREADS);
+    /** After a missed deadline, the connection is closed, but its statement would go on waiting for a lock. */
+    synchronized void afterFailure(Throwable error) {
+        if (lostCommit != null) error.addSuppressed(lostCommit);
+        if (driver == null || !Errors.isSilence(error) || !driver.getQueryExecutor().isClosed()) return;
+        log.warn("the database has not answered before the deadline, so a connection is closed");
+        if (isCommitting) {
+            isCommitLate.set(true);
+        } else {
+            Attempt.THREADS.execute(this::cancel);
+        }
     }
 
     /** Ends the transaction from another thread. The server notices a closed socket only between statements. */
     synchronized void abort() {
         if (!isOurs) return;
-        try {
-            try {
-                connection.unwrap(PGConnection.class).cancelQuery();
-            } finally {
-                connection.abort(Runnable::run);
-            }
-        } catch (SQLException closed) {
-            log.debug("cannot cancel a statement", closed);
-        }
+        if (!isCommitting) cancel();
+        close();
         Pools.replace(dataSource, connection);
+    }
+
+    private void cancel() {
+        try {
+            driver.getQueryExecutor().sendQueryCancel();
+        } catch (SQLException error) {
+            log.debug("cannot cancel a statement", error);
+        }
+    }
+
+    /** The pool drops the connection when the rollback fails. */
+    void close() {
+        driver.getQueryExecutor().abort();
     }
 
     /** The application's callbacks after the commit get its own timeout back. */
@@ -113,21 +136,35 @@ final class Session implements TransactionSynchronization {
         return HIGHEST_PRECEDENCE;
     }
 
-    /** For COMMIT and ROLLBACK. */
+    @Override
+    public void beforeCommit(boolean isReadOnly) {
+        willCommit = true;
+    }
+
     @Override
     public void beforeCompletion() {
-        limit(DEADLINE);
+        if (willCommit) {
+            limitCommit(DEADLINE);
+        } else {
+            limit(DEADLINE);
+        }
     }
 
     @Override
     public void afterCommit() {
+        isCommitLate.set(false);
         afterCompletion(STATUS_COMMITTED);
     }
 
-    /** Not every pool resets the timeout. */
+    /** If COMMIT loses its connection, Spring tries a rollback, and throws only that one's error. */
     @Override
     public synchronized void afterCompletion(int status) {
-        if (isOurs) limit(null);
+        if (!isOurs) return;
+        if (isCommitting && status != STATUS_COMMITTED && driver.getQueryExecutor().isClosed()) {
+            var silence = Time.now() >= timesOutAt ? new SocketTimeoutException() : null;
+            lostCommit = new SQLException("the connection was lost during COMMIT", "08006", silence);
+        }
+        setTimeout(null); // not every pool does that
         isOurs = false;
     }
 }

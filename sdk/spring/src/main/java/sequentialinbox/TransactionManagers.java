@@ -10,12 +10,9 @@ import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
-import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
-import org.springframework.transaction.support.ResourceTransactionManager;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
 import org.springframework.util.ClassUtils;
 
@@ -55,13 +52,6 @@ final class TransactionManagers {
         return dataSource instanceof TransactionAwareDataSourceProxy proxy ? proxy.getTargetDataSource() : dataSource;
     }
 
-    /** Empties the persistence context of the manager's current transaction, if it has one. */
-    static void clearEntities(PlatformTransactionManager manager) {
-        if (HAS_JPA && manager instanceof ResourceTransactionManager owner) {
-            Jpa.clear(TransactionSynchronizationManager.getResource(owner.getResourceFactory()));
-        }
-    }
-
     private static boolean manages(Object manager, DataSource dataSource) {
         var managed = dataSourceOf(manager);
         return managed != null && isSame(managed, dataSource);
@@ -84,7 +74,8 @@ final class TransactionManagers {
         beans.getBeansOfType(PlatformTransactionManager.class).forEach((name, manager) -> {
             if (manager.getClass().getName().startsWith("org.springframework.kafka.")) return;
             throw new IllegalStateException("the inbox needs a JdbcTransactionManager or a JpaTransactionManager for its"
-                + " DataSource, and the bean " + name + " is neither");
+                + " DataSource, and the bean " + name + (dataSourceOf(manager) == null ? " is neither" : " is for another"
+                + " DataSource: declare a @Primary JdbcTemplate for that one, or a manager for this one"));
         });
         var jpa = HAS_JPA ? Jpa.create(dataSource, beans) : Optional.<AbstractPlatformTransactionManager>empty();
         return jpa.orElseGet(() -> new JdbcTransactionManager(dataSource));
@@ -96,10 +87,6 @@ final class TransactionManagers {
             return beans.getBeanProvider(EntityManagerFactory.class).orderedStream()
                 .<AbstractPlatformTransactionManager>map(JpaTransactionManager::new)
                 .filter(it -> manages(it, dataSource)).findFirst();
-        }
-
-        static void clear(Object resource) {
-            if (resource instanceof EntityManagerHolder holder) holder.getEntityManager().clear();
         }
     }
 }

@@ -41,6 +41,7 @@ final class Worker {
     private volatile boolean isWorking;
     private volatile boolean wasAnyDue;
     private volatile long waitMillis = FIRST_WAIT_MILLIS;
+    private volatile long lastFinishedAt = Time.now();
     private volatile long cancelsAt = Long.MAX_VALUE;
 
     Worker(Processor processor, int concurrency) {
@@ -90,8 +91,11 @@ final class Worker {
         return cancelsAt != Long.MAX_VALUE;
     }
 
+    /** The other threads may be waiting for the connections that overdue handlers hold (W33). */
     boolean isAlive() {
-        return isWorking && shares.stream().filter(Share::hasOutlivedLease).count() < concurrency;
+        var overdue = shares.stream().filter(Share::hasOutlivedLease).count();
+        var isStalled = Time.since(lastFinishedAt) > calls.policy().lease().toMillis();
+        return isWorking && (overdue == 0 || (overdue < concurrency && !isStalled));
     }
 
     void wake() {
@@ -126,7 +130,7 @@ final class Worker {
 
     private void giveBackAtLast() {
         try {
-            leases.giveBackPending();
+            leases.giveBackOwed();
         } catch (RuntimeException error) {
             log.warn("{}: some messages wait for their leases: {}", calls.consumer(), Errors.describe(error));
         }
@@ -141,7 +145,7 @@ final class Worker {
             }
         } catch (RuntimeException error) {
             wasAnyDue = false;
-            calls.database().throwIfNotInstalled(error);
+            calls.database().throwIfCannotPoll(error);
             log.warn("{}: cannot poll: {}", calls.consumer(), Errors.describe(error));
             stop.await(1, SECONDS);
             return;
@@ -165,7 +169,7 @@ final class Worker {
     }
 
     private List<Delivery> poll() {
-        leases.giveBackPending();
+        leases.giveBackOwed();
         var perThread = size.get();
         var count = (long) (concurrency - shares.size()) * perThread;
         return isWanted() ? calls.poll((int) Math.min(count, Calls.MAX_MESSAGES), perThread) : List.of();
@@ -194,6 +198,7 @@ final class Worker {
         private final Batches batches = new Batches(processor, size, this);
         private final List<Delivery> rest;
         private volatile Attempt attempt;
+        private boolean hasLostConnection;
 
         Share(List<Delivery> deliveries) {
             rest = deliveries;
@@ -214,27 +219,23 @@ final class Worker {
         private void processOrGiveBack() {
             var until = Time.now() + MAX_MILLIS;
             try {
-                while (!rest.isEmpty() && isWanted() && Time.now() <= until) processSome();
+                while (!rest.isEmpty() && isWanted() && Time.now() <= until) {
+                    // If a slow batch that has failed were given back, its bad message might never run by itself.
+                    if (!processNext()) until = Time.now() + MAX_MILLIS;
+                }
             } catch (CancellationException cancelled) {
                 log.warn("{}: the shutdown has cancelled message {}", calls.consumer(), rest.get(0).message().id());
             } catch (RuntimeException error) {
-                if (Errors.isOutage(error)) {
-                    leases.giveBackAfterOutage(rest, error);
-                    return;
-                }
-                leases.leave(rest.remove(0), error);
+                leases.afterError(rest, error, hasLostConnection);
+                return;
             }
             leases.giveBack(rest);
         }
 
-        private void processSome() {
-            var outcomes = new ArrayList<Outcome>();
-            try {
-                batches.processSome(rest, outcomes);
-            } catch (RuntimeException error) {
-                rest.subList(0, outcomes.size()).clear();
-                throw error;
-            }
+        /** Returns whether it has finished a message. */
+        private boolean processNext() {
+            var outcomes = batches.processNext(rest);
+            if (outcomes.isEmpty()) return false;
             var finished = List.copyOf(rest.subList(0, outcomes.size()));
             rest.subList(0, outcomes.size()).clear();
             for (int i = 0; i < finished.size(); i++) {
@@ -244,6 +245,8 @@ final class Worker {
             }
             leases.onFinished(finished);
             backpressure.onFinished(finished.size());
+            lastFinishedAt = Time.now();
+            return true;
         }
 
         boolean hasOutlivedLease() {
@@ -254,6 +257,12 @@ final class Worker {
         @Override
         public void onStart(Attempt started) {
             attempt = started;
+            hasLostConnection = false;
+        }
+
+        @Override
+        public void onLostConnection() {
+            hasLostConnection = true;
         }
 
         @Override

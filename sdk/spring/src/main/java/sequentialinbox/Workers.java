@@ -42,7 +42,7 @@ final class Workers {
     synchronized void add(Processor processor, int concurrency) {
         checkOnlyHandler(processor);
         var startsNow = isRunning && isEnabled;
-        if (startsNow) database.checkInstalled();
+        if (startsNow) database.checkCanPoll();
         var worker = new Worker(processor, concurrency);
         all.add(worker);
         if (startsNow) worker.start(this::reportBroken);
@@ -51,7 +51,7 @@ final class Workers {
     synchronized void start() {
         if (isRunning) return;
         all.forEach(it -> checkOnlyHandler(it.processor()));
-        if (isEnabled && !all.isEmpty()) database.checkInstalled();
+        if (isEnabled && !all.isEmpty()) database.checkCanPoll();
         isRunning = true;
         RUNNING.add(this);
         all.replaceAll(Worker::successor);
@@ -136,7 +136,7 @@ final class Workers {
     private static boolean processNext(Processor processor) throws InterruptedException {
         var calls = processor.calls();
         var due = Gate.OF_PROCESS.poll(
-            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.get(0), true), calls.policy().lease(), () -> true);
+            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.get(0)), calls.policy().lease(), () -> true);
         if (due.isEmpty()) return false;
         try {
             processor.process(due.get(0), null);

@@ -75,7 +75,7 @@ class DataSourceTest extends WithApplication {
     }
 
     /** The only JdbcTemplate reads reports from a second DataSource. */
-    static class Reports {
+    static class UnmanagedReports {
         @Bean
         DataSource reports(Environment properties) {
             return new DriverManagerDataSource(properties.getProperty("spring.datasource.url"),
@@ -86,7 +86,9 @@ class DataSourceTest extends WithApplication {
         JdbcTemplate reportsJdbc(@Qualifier("reports") DataSource reports) {
             return new JdbcTemplate(reports);
         }
+    }
 
+    static class Reports extends UnmanagedReports {
         @Bean
         JdbcTransactionManager reportsManager(@Qualifier("reports") DataSource reports) {
             return new JdbcTransactionManager(reports);
@@ -127,6 +129,8 @@ class DataSourceTest extends WithApplication {
         for (var primary : List.of(PrimarySource.class, PrimaryManager.class)) {
             assertRefused("not for the primary DataSource", () -> start(Reports.class, primary, "logging.level.root=off"));
         }
+        assertRefused("mainManager is for another DataSource",
+            () -> start(UnmanagedReports.class, PrimaryManager.class, "logging.level.root=off"));
         start(Reports.class, PrimarySource.class, OwnInbox.class);
         assertEquals(PROCESSED, inbox.consumer("reports", message -> {}).process(message("a")));
     }

@@ -26,6 +26,20 @@ class HealthTest extends WithDatabase {
         await(() -> health().equals("UP {idle=UP, stuck=UP}"));
     }
 
+    /** The third worker is free, but the other two have all of the pool's connections. */
+    @Test
+    void itIsDownWhileStuckHandlersKeepTheOtherWorkersFromFinishing() throws InterruptedException {
+        start(Feature.HEALTH, EXPOSED);
+        var release = new CountDownLatch(1);
+        var policy = new Inbox.Policy(3, Duration.ZERO, Duration.ofMillis(200));
+        var consumer = inbox.consumer("starved", policy, message -> release.await());
+        messages("a", "b").forEach(consumer::put);
+        consumer.work(3);
+        await(() -> health().equals("DOWN {starved=DOWN}"));
+        release.countDown();
+        await(() -> health().equals("UP {starved=UP}"));
+    }
+
     @Test
     void itIsUpIfTheWorkersAreTurnedOff() {
         start(Feature.HEALTH, EXPOSED, "inbox.workers.enabled=false");

@@ -7,12 +7,15 @@ import static sequentialinbox.Inbox.Outcome.RETRY;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.Id;
+import jakarta.persistence.LockModeType;
 import jakarta.persistence.PersistenceContext;
 import jakarta.persistence.Table;
 import jakarta.persistence.Version;
+import jakarta.transaction.Synchronization;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import org.hibernate.Session;
 import org.junit.jupiter.api.Test;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.annotation.Transactional;
@@ -33,6 +36,10 @@ class JpaTest extends WithApplication {
         @Transactional(isolation = Isolation.SERIALIZABLE)
         public void reserve(int sku) {
             jpa.find(Stock.class, sku).available--;
+        }
+
+        public EntityManager jpa() {
+            return jpa;
         }
     }
 
@@ -58,6 +65,42 @@ class JpaTest extends WithApplication {
         assertEquals(List.of(0, 0), attempts);
         assertEquals(8, jdbc.queryForObject("SELECT available FROM stock", Integer.class));
         assertEquals(1, countLog("Warehouse.reserve asks for the isolation level SERIALIZABLE"));
+    }
+
+    /** Hibernate increments the version just before the commit, and only if the entity is still in its session. */
+    @Test
+    void anOptimisticLockModeGetsItsOwnCommit() {
+        jdbc.update("INSERT INTO stock (sku, available, version) VALUES (1, 10, 0)");
+        assertRunsAlone(message -> jpa().find(Stock.class, 1, LockModeType.OPTIMISTIC_FORCE_INCREMENT));
+        assertEquals(4 * ROUNDS, jdbc.queryForObject("SELECT version FROM stock", Integer.class));
+    }
+
+    @Test
+    void aSynchronizationOfHibernateGetsItsOwnCommit() {
+        assertRunsAlone(message -> ((Session) jpa().getDelegate()).getTransaction().registerSynchronization(
+            new Synchronization() {
+                @Override
+                public void beforeCompletion() {}
+
+                @Override
+                public void afterCompletion(int status) {}
+            }));
+    }
+
+    /** Each handler must see the bulk update of the one before it. */
+    @Test
+    void plainHandlersShareATransactionButNoEntities() throws InterruptedException {
+        jdbc.update("INSERT INTO stock (sku, available, version) VALUES (1, 0, 0)");
+        awaitBatch(message -> {
+            var stock = jpa().find(Stock.class, 1);
+            assertEquals(10 * stock.version, stock.available);
+            stock.available++;
+            jpa().createQuery("UPDATE Stock SET available = available + 9").executeUpdate();
+        });
+    }
+
+    private EntityManager jpa() {
+        return app.getBean(Warehouse.class).jpa();
     }
 
     @Test

@@ -3,6 +3,7 @@ package app;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static sequentialinbox.Inbox.Outcome.DEAD_LETTER;
 import static sequentialinbox.Inbox.Outcome.NOT_TAKEN;
 import static sequentialinbox.Inbox.Outcome.POSTPONED;
@@ -15,7 +16,10 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
@@ -138,6 +142,43 @@ class ProcessTest extends WithApplication {
         var policy = new Inbox.Policy(3, Duration.ofHours(1), Duration.ofSeconds(30), Duration.ofMillis(100));
         var consumer = inbox.consumer("hanging", policy, message -> new Semaphore(0).acquireUninterruptibly());
         for (var message : messages("a", "b", "c")) assertEquals(RETRY, consumer.process(message));
+    }
+
+    @Test
+    void theReasonOfAnEndedSessionIsRecorded() {
+        var observer = database.jdbc();
+        for (var id : List.of("queries", "throws")) {
+            assertEquals(RETRY, outcome(id, message -> {
+                var pid = jdbc.queryForObject("SELECT pg_backend_pid()", Integer.class);
+                jdbc.execute("SET LOCAL idle_in_transaction_session_timeout = 1");
+                await(() -> observer.queryForList("SELECT FROM pg_stat_activity WHERE pid = ?", pid).isEmpty());
+                if (id.equals("throws")) throw new IOException("503");
+                book(id);
+            }));
+            var error = jdbc.queryForObject(
+                "SELECT last_error FROM mail.inbox_messages WHERE idempotence_id = ?", String.class, id);
+            assertTrue(error.contains("idle-in-transaction timeout"), error);
+        }
+    }
+
+    /** The first handler ends when its duplicate has given up one wait, and has begun the next. */
+    @Test
+    void aLongWaitForADuplicateClosesNoConnection() throws Exception {
+        var duplicate = new FutureTask<>(() -> outcome("slow", message -> {}));
+        var observer = database.jdbc();
+        var waiters = new LinkedHashSet<Map<String, Object>>();
+        assertEquals(PROCESSED, outcome("slow", message -> {
+            new Thread(duplicate).start();
+            await(() -> {
+                waiters.addAll(observer.queryForList("""
+                    SELECT pid, xact_start FROM pg_stat_activity
+                    WHERE datname = current_database() AND wait_event_type = 'Lock' AND xact_start IS NOT NULL"""));
+                return waiters.size() == 2;
+            });
+        }));
+        assertEquals(NOT_TAKEN, duplicate.get());
+        assertEquals(1, waiters.stream().map(it -> it.get("pid")).distinct().count());
+        assertEquals(List.of(), log);
     }
 
     private Inbox.Outcome failWith(String id, Exception error) {

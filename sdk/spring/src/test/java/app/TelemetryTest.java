@@ -22,6 +22,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
@@ -152,22 +153,38 @@ class TelemetryTest extends WithDatabase {
     }
 
     @Test
-    void eachMessageOfABatchHasASpanAndCountsOnce() {
+    void eachMessageOfABatchHasASpanAndCountsOnce() throws InterruptedException {
         startTracing();
         var handled = new ArrayList<String>();
-        var consumer = inbox.consumer("batches", AT_ONCE, message -> {
-            handled.add(tracer.currentSpan().context().spanId());
-            if (message.id().equals("f")) throw new Inbox.Permanent("no");
-        }).withBatchSize(4);
-        consumer.processBatch(messages("a", "b", "c", "a"));
-        assertEquals("a processed, b processed, c processed, a not_taken", outcomes());
+        await(() -> {
+            spans.clear();
+            handled.clear();
+            var name = UUID.randomUUID().toString();
+            inbox.consumer(name, message -> handled.add(tracer.currentSpan().context().spanId()))
+                .withBatchSize(4).processBatch(messages("a", "b", "c", "a"));
+            assertEquals(Map.of("processed", 3L, "not_taken", 1L), counts(name));
+            return outcomes().equals("a processed, b processed, c processed, a not_taken");
+        });
         assertEquals(handled, spans.stream().limit(3).map(MutableSpan::id).toList());
         spans.clear();
-        inbox.consumer("batches", AT_ONCE, message -> {
-            if (message.id().equals("f")) throw new Inbox.Permanent("no");
+        inbox.consumer("failing", message -> {
+            if (message.id().equals("e")) throw new Inbox.Permanent("no");
         }).withBatchSize(4).processBatch(messages("e", "f", "g", "h"));
-        assertEquals("e repeated, f repeated, e processed, f dead_letter, g processed, h processed", outcomes());
-        assertEquals(Map.of("processed", 6L, "not_taken", 1L, "dead_letter", 1L), counts("batches"));
+        assertEquals("e repeated, e dead_letter, f processed, g processed, h processed", outcomes());
+        assertEquals(Map.of("processed", 3L, "dead_letter", 1L), counts("failing"));
+    }
+
+    /** Its headers are part of what identifies it, and each delivery has another trace. */
+    @Test
+    void aMessageWithoutAnIdIsOneDeadLetter() {
+        startTracing();
+        var consumer = inbox.consumer("anonymous", message -> {});
+        for (int i = 0; i < 2; i++) {
+            try (var scope = tracer.withSpan(tracer.nextSpan().start())) {
+                consumer.process(message(null));
+            }
+        }
+        assertEquals(1, jdbc.queryForObject("SELECT count(*) FROM mail.inbox_messages", Integer.class));
     }
 
     @Test

@@ -55,7 +55,7 @@ class TransactionTest extends WithApplication {
         assertEquals(PROCESSED, consumer.process(message("a")));
         assertEquals(Collections.nCopies(4, PROCESSED), consumer.processBatch(messages("b", "c", "d", "e")));
         assertEquals(List.of("a", "b", "c", "d", "e"), takeLedger());
-        assertEquals(2, countLog("a callback after its commit failed with ArithmeticException"));
+        assertEquals(5, countLog("a callback after its commit failed with ArithmeticException"));
     }
 
     /** Libraries that manage transactions themselves do this. */
@@ -91,13 +91,12 @@ class TransactionTest extends WithApplication {
     }
 
     @Test
-    void theIsolationLevelAppliesToBatchesButNotToTheSession() {
+    void theIsolationLevelAppliesToBatchesButNotToTheSession() throws InterruptedException {
         var level = "SHOW transaction_isolation";
-        var consumer = inbox.consumer("batches", AT_ONCE, message -> book(jdbc.queryForObject(level, String.class)))
-            .withBatchSize(4).withIsolation(Isolation.SERIALIZABLE);
-        consumer.processBatch(messages("a", "b", "c", "d"));
-        assertEquals(1, jdbc.queryForObject("SELECT count(DISTINCT xmin::text) FROM ledger", Integer.class));
-        assertEquals(Collections.nCopies(4, "serializable"), takeLedger());
+        await(() -> 1 == countTransactionsOfFour(it -> it.withIsolation(Isolation.SERIALIZABLE),
+            message -> assertEquals("serializable", jdbc.queryForObject(level, String.class))));
+        var consumer = inbox.consumer("singles", message -> book(jdbc.queryForObject(level, String.class)))
+            .withIsolation(Isolation.SERIALIZABLE);
         for (int i = 0; i < 12; i++) consumer.process(message("m" + i)); // until the driver prepares it on the server
         assertEquals(Collections.nCopies(12, "serializable"), takeLedger());
         assertEquals("read committed", jdbc.queryForObject(level, String.class));

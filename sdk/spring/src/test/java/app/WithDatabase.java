@@ -1,5 +1,6 @@
 package app;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -10,10 +11,13 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
 import java.util.StringJoiner;
+import java.util.UUID;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.BooleanSupplier;
+import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
@@ -37,6 +41,7 @@ import sequentialinbox.Inbox.Message;
 @Timeout(value = 180, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 abstract class WithDatabase {
     static final Inbox.Policy AT_ONCE = new Inbox.Policy(3, Duration.ZERO, Duration.ofSeconds(30));
+    static final int ROUNDS = 5;
 
     /** Auto-configurations of Spring Boot 3 and 4. An application starts much faster without the others. */
     enum Feature {
@@ -143,6 +148,29 @@ abstract class WithDatabase {
 
     List<String> takeLedger() {
         return jdbc.queryForList("WITH l AS (DELETE FROM ledger RETURNING *) SELECT id FROM l ORDER BY entry", String.class);
+    }
+
+    /** Returns how many transactions have had these four messages of a new consumer, all of which must be processed once. */
+    int countTransactionsOfFour(UnaryOperator<Inbox.Consumer> options, Inbox.Handler handler) {
+        var consumer = inbox.consumer(UUID.randomUUID().toString(), message -> {
+            book(message.id());
+            handler.handle(message);
+        }).withBatchSize(4);
+        var outcomes = options.apply(consumer).processBatch(messages("a", "b", "c", "d"));
+        assertEquals(Collections.nCopies(4, Inbox.Outcome.PROCESSED), outcomes);
+        var count = jdbc.queryForObject("SELECT count(DISTINCT xmin::text) FROM ledger", Integer.class);
+        assertEquals(List.of("a", "b", "c", "d"), takeLedger());
+        return count;
+    }
+
+    /** A busy machine can make any handler slow, which fails its batch. */
+    void awaitBatch(Inbox.Handler handler) throws InterruptedException {
+        await(() -> countTransactionsOfFour(it -> it, handler) == 1);
+    }
+
+    /** In one round, the batch could have failed only because the handler was slow. */
+    void assertRunsAlone(Inbox.Handler handler) {
+        for (int i = 0; i < ROUNDS; i++) assertEquals(4, countTransactionsOfFour(it -> it, handler));
     }
 
     /** During it, the inbox can neither process nor store a message. */
