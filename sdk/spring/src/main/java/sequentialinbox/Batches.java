@@ -6,6 +6,7 @@ import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Set;
 import java.util.stream.IntStream;
+import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.Inbox.Outcome;
 
 /** Lets the messages of one list share transactions. It records no failure: such a message is repeated by itself (W35). */
@@ -14,10 +15,10 @@ final class Batches {
 
     private final Processor processor;
     private final BatchSize size;
-    private final Attempt.Owner owner;
+    private final Owner owner;
     private final Set<Delivery> failed = Collections.newSetFromMap(new IdentityHashMap<>());
 
-    Batches(Processor processor, BatchSize size, Attempt.Owner owner) {
+    Batches(Processor processor, BatchSize size, Owner owner) {
         this.processor = processor;
         this.size = size;
         this.owner = owner;
@@ -34,12 +35,12 @@ final class Batches {
         var batch = firstBatch(rest);
         if (batch.size() < BatchSize.SMALLEST) return List.of(processAlone(rest.get(0)));
         var startedAt = Time.now();
-        var result = processor.attemptBatch(batch, owner);
+        var result = processor.transactBatch(batch, owner);
         if (!result.hasFailed()) {
             size.afterBatch(batch.size(), Time.since(startedAt));
             return result.taken().stream().map(it -> it ? Outcome.PROCESSED : Outcome.NOT_TAKEN).toList();
         }
-        var isUnknown = result.culprit() == Attempt.NOBODY;
+        var isUnknown = result.culprit() == HandlerTransaction.NOBODY;
         size.afterFailure(isUnknown ? batch.size() : result.culprit() + 1, Time.since(startedAt));
         if (size.keepsFalling()) processor.warnOfFailingBatches(result.error());
         failed.addAll(isUnknown ? batch : List.of(batch.get(result.culprit())));
@@ -63,7 +64,7 @@ final class Batches {
         failed.remove(delivery);
         var startedAt = Time.now();
         var outcome = processor.process(delivery, owner);
-        // Workers must see how fast the handler is before they poll more than they can start.
+        // WorkersLifecycle must see how fast the handler is before they poll more than they can start.
         var isSuccess = outcome == Outcome.PROCESSED || (outcome == Outcome.NOT_TAKEN && !delivery.isPolled());
         if (isSuccess) size.afterSingle(Time.since(startedAt));
         return outcome;

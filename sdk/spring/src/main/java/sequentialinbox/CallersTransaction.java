@@ -36,7 +36,7 @@ record CallersTransaction(Database database) {
      * {@code @Transactional} test. PostgreSQL cannot see that deadlock. Only tests pay for this round trip.
      */
     void checkNotBlocking() {
-        if (!IS_TEST || !isOpen() || Attempt.current().isPresent()) return;
+        if (!IS_TEST || !isOpen() || HandlerTransaction.current().isPresent()) return;
         ConnectionCallback<Boolean> hasBegun =
             it -> it.unwrap(BaseConnection.class).getTransactionState() == TransactionState.OPEN;
         var isBlocking = database.jdbc().execute(hasBegun) && database.jdbc().queryForObject("""

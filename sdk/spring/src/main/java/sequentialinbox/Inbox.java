@@ -199,7 +199,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     private final Listeners listeners = new Listeners();
     private final Telemetry telemetry = new Telemetry();
     private final CallersTransaction caller;
-    private final Workers workers;
+    private final WorkersLifecycle lifecycle;
 
     public Inbox(JdbcTemplate jdbc, Transactions transactions) {
         this(jdbc, transactions, "inbox");
@@ -209,18 +209,18 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     public Inbox(JdbcTemplate jdbc, Transactions transactions, @Value(SCHEMA_PROPERTY) String schema) {
         database = new Database(jdbc, transactions.runner, schema);
         caller = new CallersTransaction(database);
-        workers = new Workers(database);
+        lifecycle = new WorkersLifecycle(database);
     }
 
     /** Spring calls it for each Inbox that is a bean. */
     @Autowired
     void configure(@Value("${inbox.workers.enabled:true}") boolean hasWorkers, BeanFactory beans) {
-        workers.setEnabled(hasWorkers);
+        lifecycle.setEnabled(hasWorkers);
         telemetry.use(beans);
     }
 
-    Workers workers() {
-        return workers;
+    WorkersLifecycle lifecycle() {
+        return lifecycle;
     }
 
     /** Installs or upgrades inbox.sql. It leaves a newer inbox as it is, so each instance can call it at its start. */
@@ -293,7 +293,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         private Consumer copy(UnaryOperator<Options> change) {
-            Assert.state(!workers.has(processor), "set the options before work(), or the workers would run without them");
+            Assert.state(!lifecycle.has(processor), "set the options before work(), or the workers would run without them");
             var calls = processor.calls();
             var options = change.apply(calls.options());
             return new Consumer(new Calls(database, calls.consumer(), calls.policy(), options), processor.handler());
@@ -322,7 +322,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         private void tellWorkers(List<Outcome> outcomes) {
             if (outcomes.stream().allMatch(Outcome.PROCESSED::equals)) return;
             var notTaken = Collections.frequency(outcomes, Outcome.NOT_TAKEN);
-            workers.named(processor.calls().consumer()).forEach(it -> it.onUnprocessed(notTaken));
+            lifecycle.named(processor.calls().consumer()).forEach(it -> it.onUnprocessed(notTaken));
         }
 
         /** Stores the message for {@link #work}. Acknowledge it if this returns. */
@@ -345,7 +345,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         private void wakeWorkers() {
-            workers.named(processor.calls().consumer()).forEach(Worker::wake);
+            lifecycle.named(processor.calls().consumer()).forEach(Workers::wake);
         }
 
         /**
@@ -354,7 +354,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          */
         public Consumer work(int concurrency) {
             Assert.isTrue(concurrency >= 1, "the concurrency must be at least 1");
-            workers.add(processor, concurrency);
+            lifecycle.add(processor, concurrency);
             return this;
         }
 
@@ -363,24 +363,24 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          * leases. It stays true while the database is down, because a restart would not help.
          */
         public boolean isAlive() {
-            return workers.isAlive(processor);
+            return lifecycle.isAlive(processor);
         }
 
         /** Processes stored messages in this thread until none is due, for example in a test. */
         public void drain() {
             caller.checkNotBlocking();
-            workers.drain(processor);
+            lifecycle.drain(processor);
         }
     }
 
     @Override
     public void setApplicationEventPublisher(ApplicationEventPublisher events) {
-        workers.reportTo(events);
+        lifecycle.reportTo(events);
     }
 
     @Override
     public void start() {
-        workers.start();
+        lifecycle.start();
         listeners.setStopping(false);
         running.startWatching();
     }
@@ -399,7 +399,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     @Override
     public void stop(Runnable whenStopped) {
         beginStop();
-        workers.join(Worker::hasDeadline);
+        lifecycle.join(Workers::hasDeadline);
         new Thread(() -> {
             finishStop();
             whenStopped.run();
@@ -408,17 +408,17 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
     private void beginStop() {
         listeners.setStopping(true);
-        workers.stop();
+        lifecycle.stop();
     }
 
     private void finishStop() {
-        workers.join(worker -> true);
+        lifecycle.join(it -> true);
         running.stopWatching();
     }
 
     @Override
     public boolean isRunning() {
-        return workers.isRunning();
+        return lifecycle.isRunning();
     }
 
     @Override

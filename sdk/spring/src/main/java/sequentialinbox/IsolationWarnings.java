@@ -9,7 +9,7 @@ import org.springframework.transaction.interceptor.TransactionAttributeSource;
 import org.springframework.transaction.interceptor.TransactionInterceptor;
 
 /**
- * Tells the running attempt about each {@code @Transactional} method that joins it and asks for an isolation level.
+ * Tells a handler's transaction about each {@code @Transactional} method that joins it and asks for an isolation level.
  * Spring ignores that level without any event, so this listens where its interceptor looks up the annotation.
  */
 record IsolationWarnings(TransactionAttributeSource annotations) implements TransactionAttributeSource {
@@ -35,7 +35,7 @@ record IsolationWarnings(TransactionAttributeSource annotations) implements Tran
         var asked = annotations.getTransactionAttribute(method, type);
         if (asked != null && asked.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT
             && JOINING.contains(asked.getPropagationBehavior())) {
-            Attempt.current().ifPresent(it -> it.onJoin(method, asked.getIsolationLevel()));
+            HandlerTransaction.current().ifPresent(it -> it.onJoin(method, asked.getIsolationLevel()));
         }
         return asked;
     }

@@ -12,6 +12,8 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.util.ClassUtils;
+import sequentialinbox.HandlerTransaction.Owner;
+import sequentialinbox.HandlerTransaction.Result;
 import sequentialinbox.Inbox.Outcome;
 
 /** Makes sure that each delivery ends up processed or stored. It throws if the inbox could not be told. */
@@ -56,7 +58,7 @@ final class Processor {
     }
 
     /** The owner is null outside of work. */
-    Outcome process(Delivery delivery, Attempt.Owner owner) {
+    Outcome process(Delivery delivery, Owner owner) {
         var span = telemetry.span(calls.consumer(), delivery);
         Outcome outcome = null;
         try {
@@ -70,10 +72,10 @@ final class Processor {
         }
     }
 
-    private Outcome process(Delivery delivery, Span span, Attempt.Owner owner) {
-        var result = attempt(List.of(delivery), List.of(span), owner, false);
+    private Outcome process(Delivery delivery, Span span, Owner owner) {
+        var result = transact(List.of(delivery), List.of(span), owner, false);
         if (result.taken().isEmpty() && Errors.hasSqlstate(result.error(), Calls.CANCELLED)) {
-            result = attempt(List.of(delivery), List.of(span), owner, true);
+            result = transact(List.of(delivery), List.of(span), owner, true);
         }
         var isTaken = result.taken().contains(true);
         if (!result.hasFailed()) return isTaken ? Outcome.PROCESSED : Outcome.NOT_TAKEN;
@@ -91,11 +93,11 @@ final class Processor {
     }
 
     /** Runs the deliveries in one transaction, and records nothing. */
-    Attempt.Result attemptBatch(List<Delivery> deliveries, Attempt.Owner owner) {
+    Result transactBatch(List<Delivery> deliveries, Owner owner) {
         var spans = deliveries.stream().map(it -> telemetry.span(calls.consumer(), it)).toList();
-        Attempt.Result result = null;
+        Result result = null;
         try {
-            result = attempt(deliveries, spans, owner, false);
+            result = transact(deliveries, spans, owner, false);
             return result;
         } finally {
             for (int i = 0; i < spans.size(); i++) {
@@ -111,11 +113,11 @@ final class Processor {
     void warnOfFailingBatches(Throwable error) {
         if (hasWarnedOfBatches.getAndSet(true)) return;
         log.warn("{}: batches keep failing, and are now seldom tried: {}", calls.consumer(),
-            error instanceof Attempt.Unfit ? error.getMessage() : Errors.describe(error));
+            error instanceof HandlerTransaction.Unfit ? error.getMessage() : Errors.describe(error));
     }
 
-    private Attempt.Result attempt(List<Delivery> deliveries, List<Span> spans, Attempt.Owner owner, boolean mayWait) {
-        var result = new Attempt(this, deliveries, spans, mayWait).run(owner);
+    private Result transact(List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
+        var result = new HandlerTransaction(this, deliveries, spans, mayWait).run(owner);
         if (result.isCommitted() && result.error() != null) {
             log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
                 calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));

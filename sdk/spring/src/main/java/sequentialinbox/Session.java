@@ -105,7 +105,7 @@ final class Session implements TransactionSynchronization {
         if (isCommitting) {
             isCommitLate.set(true);
         } else {
-            Attempt.THREADS.execute(this::cancel);
+            HandlerTransaction.THREADS.execute(this::cancel);
         }
     }
 

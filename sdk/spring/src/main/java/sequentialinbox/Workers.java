@@ -1,154 +1,273 @@
 package sequentialinbox;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
-import java.util.Objects;
+import java.util.PriorityQueue;
 import java.util.Set;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.function.Predicate;
-import java.util.stream.Stream;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Semaphore;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
-import org.springframework.boot.availability.AvailabilityChangeEvent;
-import org.springframework.boot.availability.LivenessState;
-import org.springframework.context.ApplicationEventPublisher;
-import org.springframework.util.Assert;
-import org.springframework.util.ReflectionUtils;
+import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
+import sequentialinbox.Inbox.Outcome;
 
-/** Starts and stops the workers of all consumers with the application. */
+/**
+ * One call of {@link Inbox.Consumer#work}: a thread that polls, and a pool of threads for the handlers. It can be started
+ * once.
+ */
 final class Workers {
     private static final Logger log = LoggerFactory.getLogger(Inbox.class);
-    /** An application can have several Inbox objects for one database. */
-    private static final Set<Workers> RUNNING = ConcurrentHashMap.newKeySet();
+    /** A poll skips a context that the broker's reader has locked for a moment, so an empty one proves little (W19). */
+    private static final long FIRST_WAIT_MILLIS = 10;
 
-    private final Database database;
-    private final List<Worker> all = new CopyOnWriteArrayList<>();
-    private volatile ApplicationEventPublisher events = event -> {};
-    private volatile boolean isEnabled = true;
-    private volatile boolean isRunning;
+    private final Processor processor;
+    private final Calls calls;
+    private final int concurrency;
+    private final BatchSize size;
+    private final Leases leases;
+    private final Backpressure backpressure;
+    private final Set<Share> shares = ConcurrentHashMap.newKeySet();
+    private final Semaphore wakeUp = new Semaphore(0);
+    private final CountDownLatch stop = new CountDownLatch(1);
+    private volatile Thread poller;
+    private volatile boolean isWorking;
+    private volatile boolean wasAnyDue;
+    private volatile long waitMillis = FIRST_WAIT_MILLIS;
+    private volatile long lastFinishedAt = Time.now();
+    private volatile long cancelsAt = Long.MAX_VALUE;
 
-    Workers(Database database) {
-        this.database = database;
+    Workers(Processor processor, int concurrency) {
+        this.processor = processor;
+        this.concurrency = concurrency;
+        calls = processor.calls();
+        size = BatchSize.forWorkers(calls.options());
+        leases = new Leases(calls);
+        backpressure = new Backpressure(calls.options(), () -> isWorking && (wasAnyDue || !shares.isEmpty()));
     }
 
-    void reportTo(ApplicationEventPublisher events) {
-        this.events = events;
+    Workers successor() {
+        return new Workers(processor, concurrency);
     }
 
-    void setEnabled(boolean isEnabled) {
-        this.isEnabled = isEnabled;
+    Processor processor() {
+        return processor;
     }
 
-    synchronized void add(Processor processor, int concurrency) {
-        checkOnlyHandler(processor);
-        var startsNow = isRunning && isEnabled;
-        if (startsNow) database.checkCanPoll();
-        var worker = new Worker(processor, concurrency);
-        all.add(worker);
-        if (startsNow) worker.start(this::reportBroken);
+    String consumer() {
+        return calls.consumer();
     }
 
-    synchronized void start() {
-        if (isRunning) return;
-        all.forEach(it -> checkOnlyHandler(it.processor()));
-        if (isEnabled && !all.isEmpty()) database.checkCanPoll();
-        isRunning = true;
-        RUNNING.add(this);
-        all.replaceAll(Worker::successor);
-        started().forEach(it -> it.start(this::reportBroken));
-    }
-
-    /** Two handlers under one name would each poll the other's messages. */
-    private void checkOnlyHandler(Processor processor) {
-        var name = processor.calls().consumer();
-        var others = RUNNING.stream().filter(it -> it.database.isSameInbox(database));
-        var isOnly = Stream.concat(Stream.of(this), others).flatMap(it -> it.named(name))
-            .allMatch(it -> isSame(it.processor().handler(), processor.handler()));
-        Assert.state(isOnly, () -> "another handler already works for the consumer \"" + name + "\": give each its own"
-            + " name, or use one handler that dispatches by the message's type");
-    }
-
-    /** Each evaluation of a lambda makes a new object, which is the same handler if its fields are the same. */
-    private static boolean isSame(Inbox.Handler one, Inbox.Handler other) {
-        if (one.equals(other)) return true;
-        var type = one.getClass();
-        if (type != other.getClass() || type.getSuperclass() != Object.class) return false;
-        return Stream.of(type.getDeclaredFields()).allMatch(it -> it.trySetAccessible()
-            && Objects.equals(ReflectionUtils.getField(it, one), ReflectionUtils.getField(it, other)));
-    }
-
-    /** Those that should be alive. */
-    Stream<Worker> started() {
-        return isRunning && isEnabled ? all.stream() : Stream.empty();
+    void start(Thread.UncaughtExceptionHandler whenBroken) {
+        isWorking = true;
+        var threads = new CustomizableThreadFactory("inbox-" + calls.consumer() + "-");
+        poller = threads.newThread(() -> run(Executors.newFixedThreadPool(concurrency, threads)));
+        poller.setUncaughtExceptionHandler(whenBroken);
+        poller.start();
     }
 
     void stop() {
-        synchronized (this) {
-            isRunning = false;
-            RUNNING.remove(this);
-            all.forEach(Worker::stop);
-        }
-        log.info("stopping");
+        var timeout = calls.options().shutdownTimeout();
+        if (timeout != null && isWanted()) cancelsAt = Time.now() + timeout.toMillis();
+        stop.countDown();
+        wake();
+        Gate.OF_PROCESS.wake();
     }
 
-    /** Waits until these workers have ended. */
-    void join(Predicate<Worker> which) {
+    /** After the deadline for shutdown, it waits only as long as a reachable database needs to take the messages back. */
+    void join() throws InterruptedException {
+        if (poller == null) return;
+        poller.join(hasDeadline() ? Math.max(1, cancelsAt + Session.DEADLINE.toMillis() - Time.now()) : 0);
+    }
+
+    boolean hasDeadline() {
+        return cancelsAt != Long.MAX_VALUE;
+    }
+
+    /** The other threads may be waiting for the connections that overdue handlers hold (W33). */
+    boolean isAlive() {
+        var overdue = shares.stream().filter(Share::hasOutlivedLease).count();
+        var isStalled = Time.since(lastFinishedAt) > calls.policy().lease().toMillis();
+        return isWorking && (overdue == 0 || (overdue < concurrency && !isStalled));
+    }
+
+    void wake() {
+        if (wakeUp.availablePermits() == 0) wakeUp.release();
+    }
+
+    /** The broker's reader has had outcomes other than PROCESSED, which can mean new work. It may have to wait here. */
+    void onUnprocessed(int notTaken) {
+        if (waitMillis > 1000) wake();
+        if (notTaken > 0) backpressure.yieldFor(notTaken);
+    }
+
+    private boolean isWanted() {
+        return stop.getCount() > 0;
+    }
+
+    private void run(ExecutorService handlers) {
         try {
-            for (var worker : all) {
-                if (which.test(worker)) worker.join();
+            try {
+                while (isWanted()) dispatchOrWait(handlers);
+            } finally {
+                handlers.shutdown();
             }
+            handlers.awaitTermination(Long.MAX_VALUE, SECONDS);
+            giveBackAtLast();
         } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-        }
-    }
-
-    boolean isRunning() {
-        return isRunning;
-    }
-
-    boolean has(Processor processor) {
-        return all.stream().anyMatch(it -> it.processor() == processor);
-    }
-
-    boolean isAlive(Processor processor) {
-        return all.stream().anyMatch(it -> it.processor() == processor && it.isAlive());
-    }
-
-    /** Those of every consumer with this name. */
-    Stream<Worker> named(String consumer) {
-        return all.stream().filter(it -> it.consumer().equals(consumer));
-    }
-
-    /** A handler that postpones by 0 has asked for its message at once, so this waits for that one. */
-    void drain(Processor processor) {
-        try {
-            while (true) {
-                var polledAt = Time.now();
-                if (processNext(processor)) continue;
-                if (polledAt >= processor.shortDelaysEndAt()) return;
-                Thread.sleep(Math.max(0, processor.shortDelaysEndAt() - Time.now()));
-            }
-        } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-        }
-    }
-
-    private static boolean processNext(Processor processor) throws InterruptedException {
-        var calls = processor.calls();
-        var due = Gate.OF_PROCESS.poll(
-            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.get(0)), calls.policy().lease(), () -> true);
-        if (due.isEmpty()) return false;
-        try {
-            processor.process(due.get(0), null);
-            return true;
+            handlers.shutdownNow();
         } finally {
-            Gate.OF_PROCESS.open(due.get(0));
+            isWorking = false;
         }
     }
 
-    /** Nothing is retried any more, so the application needs a restart, although its other threads go on. */
-    private void reportBroken(Thread poller, Throwable error) {
-        log.error("the worker {} has stopped", poller.getName(), error);
-        AvailabilityChangeEvent.publish(events, error, LivenessState.BROKEN);
+    private void giveBackAtLast() {
+        try {
+            leases.giveBackOwed();
+        } catch (RuntimeException error) {
+            log.warn("{}: some messages wait for their leases: {}", calls.consumer(), Errors.describe(error));
+        }
+    }
+
+    private void dispatchOrWait(ExecutorService handlers) throws InterruptedException {
+        wakeUp.drainPermits();
+        try {
+            if (shares.size() < concurrency && isWanted() && dispatch(handlers)) {
+                waitMillis = FIRST_WAIT_MILLIS;
+                return;
+            }
+        } catch (RuntimeException error) {
+            wasAnyDue = false;
+            calls.database().throwIfCannotPoll(error);
+            log.warn("{}: cannot poll: {}", calls.consumer(), Errors.describe(error));
+            stop.await(1, SECONDS);
+            return;
+        }
+        var longest = Math.max(1, calls.options().pollInterval().toMillis());
+        var isWoken = !isWanted() || wakeUp.tryAcquire(Math.min(waitMillis, longest), MILLISECONDS);
+        waitMillis = isWoken ? FIRST_WAIT_MILLIS : Math.min(2 * waitMillis, longest);
+    }
+
+    /** Polls for the idle threads. Returns whether anything was due. */
+    private boolean dispatch(ExecutorService handlers) throws InterruptedException {
+        var due = Gate.OF_PROCESS.poll(this::poll, leases::giveBack, calls.policy().lease(), this::isWanted);
+        wasAnyDue = !due.isEmpty();
+        if (due.isEmpty()) backpressure.wake();
+        for (var deliveries : spread(due, concurrency - shares.size())) {
+            var share = new Share(deliveries);
+            shares.add(share);
+            handlers.execute(share);
+        }
+        return !due.isEmpty();
+    }
+
+    private List<Delivery> poll() {
+        leases.giveBackOwed();
+        var perThread = size.get();
+        var count = (long) (concurrency - shares.size()) * perThread;
+        return isWanted() ? calls.poll((int) Math.min(count, Calls.MAX_MESSAGES), perThread) : List.of();
+    }
+
+    /** Gives each context's run, whose rows are adjacent, to the thread that has the least so far (W38). */
+    private static List<List<Delivery>> spread(List<Delivery> due, int threads) {
+        var lists = new PriorityQueue<List<Delivery>>(Comparator.comparingInt(List::size));
+        var start = 0;
+        while (start < due.size()) {
+            var end = start + 1;
+            while (end < due.size() && due.get(end).isInContextOf(due.get(start))) end++;
+            var list = lists.size() < threads ? new ArrayList<Delivery>() : lists.remove();
+            list.addAll(due.subList(start, end));
+            lists.add(list);
+            start = end;
+        }
+        return List.copyOf(lists);
+    }
+
+    /** The messages of a poll that one thread processes. */
+    private final class Share implements Runnable, HandlerTransaction.Owner {
+        /** After this time, other threads should get what it has not started. */
+        private static final long MAX_MILLIS = 1000;
+
+        private final Batches batches = new Batches(processor, size, this);
+        private final List<Delivery> rest;
+        private volatile HandlerTransaction transaction;
+        private boolean hasLostConnection;
+
+        Share(List<Delivery> deliveries) {
+            rest = deliveries;
+        }
+
+        @Override
+        public void run() {
+            var first = rest.get(0);
+            try {
+                processOrGiveBack();
+            } finally {
+                if (first.isAlone()) Gate.OF_PROCESS.open(first);
+                shares.remove(this);
+                wake();
+            }
+        }
+
+        private void processOrGiveBack() {
+            var until = Time.now() + MAX_MILLIS;
+            try {
+                while (!rest.isEmpty() && isWanted() && Time.now() <= until) {
+                    // If a slow batch that has failed were given back, its bad message might never run by itself.
+                    if (!processNext()) until = Time.now() + MAX_MILLIS;
+                }
+            } catch (CancellationException cancelled) {
+                log.warn("{}: the shutdown has cancelled message {}", calls.consumer(), rest.get(0).message().id());
+            } catch (RuntimeException error) {
+                leases.afterError(rest, error, hasLostConnection);
+                return;
+            }
+            leases.giveBack(rest);
+        }
+
+        /** Returns whether it has finished a message. */
+        private boolean processNext() {
+            var outcomes = batches.processNext(rest);
+            if (outcomes.isEmpty()) return false;
+            var finished = List.copyOf(rest.subList(0, outcomes.size()));
+            rest.subList(0, outcomes.size()).clear();
+            for (int i = 0; i < finished.size(); i++) {
+                // A failure ends the lease of its whole context, so the rest of that run is no longer ours.
+                var isFailure = outcomes.get(i) != Outcome.PROCESSED && outcomes.get(i) != Outcome.NOT_TAKEN;
+                if (isFailure) rest.removeIf(finished.get(i)::isInContextOf);
+            }
+            leases.onFinished(finished);
+            backpressure.onFinished(finished.size());
+            lastFinishedAt = Time.now();
+            return true;
+        }
+
+        boolean hasOutlivedLease() {
+            var current = transaction;
+            return current != null && current.handlerMillis() > calls.policy().lease().toMillis();
+        }
+
+        @Override
+        public void onStart(HandlerTransaction started) {
+            transaction = started;
+            hasLostConnection = false;
+        }
+
+        @Override
+        public void onLostConnection() {
+            hasLostConnection = true;
+        }
+
+        @Override
+        public boolean isCancelled() {
+            return Time.now() >= cancelsAt;
+        }
     }
 }

@@ -50,8 +50,8 @@ final class WorkersHealth implements ImportBeanDefinitionRegistrar {
 
     private Object health(Class<?> type) throws ReflectiveOperationException {
         var consumers = new TreeMap<String, String>();
-        beans.getBeanProvider(Inbox.class).stream().flatMap(it -> it.workers().started()).forEach(worker ->
-            consumers.merge(worker.consumer(), worker.isAlive() ? "UP" : "DOWN", (a, b) -> a.equals(b) ? a : "DOWN"));
+        beans.getBeanProvider(Inbox.class).stream().flatMap(it -> it.lifecycle().started()).forEach(workers ->
+            consumers.merge(workers.consumer(), workers.isAlive() ? "UP" : "DOWN", (a, b) -> a.equals(b) ? a : "DOWN"));
         var builder = type.getMethod(consumers.containsValue("DOWN") ? "down" : "up").invoke(null);
         builder.getClass().getMethod("withDetails", Map.class).invoke(builder, consumers);
         return builder.getClass().getMethod("build").invoke(builder);

@@ -16,7 +16,7 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** The transaction of one delivery or of a batch: the take, the handlers and the commit. */
-final class Attempt implements TransactionSynchronization {
+final class HandlerTransaction implements TransactionSynchronization {
     /**
      * @param taken for each delivery, whether the take gave it out; empty if the take has failed
      * @param error null if there was none. One that comes after the commit does not undo it
@@ -29,11 +29,11 @@ final class Attempt implements TransactionSynchronization {
         }
     }
 
-    /** A worker, which looks after the attempts that it runs. */
+    /** A worker, which looks after the transactions that it runs. */
     interface Owner {
-        void onStart(Attempt attempt);
+        void onStart(HandlerTransaction attempt);
 
-        /** The current attempt has lost its connection after the take. */
+        /** The current transaction has lost its connection after the take. */
         void onLostConnection();
 
         /** Whether the deadline for shutdown has passed. */
@@ -74,7 +74,7 @@ final class Attempt implements TransactionSynchronization {
     private Thread thread;
     private Result result;
 
-    Attempt(Processor processor, List<Delivery> deliveries, List<Span> spans, boolean mayWait) {
+    HandlerTransaction(Processor processor, List<Delivery> deliveries, List<Span> spans, boolean mayWait) {
         this.processor = processor;
         this.calls = processor.calls();
         this.transactions = calls.database().transactions();
@@ -84,10 +84,10 @@ final class Attempt implements TransactionSynchronization {
     }
 
     /** The one whose transaction is current in this thread, once it has taken a message. */
-    static Optional<Attempt> current() {
+    static Optional<HandlerTransaction> current() {
         if (!TransactionSynchronizationManager.isSynchronizationActive()) return Optional.empty();
         return TransactionSynchronizationManager.getSynchronizations().stream()
-            .filter(Attempt.class::isInstance).map(Attempt.class::cast).findAny();
+            .filter(HandlerTransaction.class::isInstance).map(HandlerTransaction.class::cast).findAny();
     }
 
     /** A method joins the transaction, and asks for this isolation level. */
@@ -102,7 +102,7 @@ final class Attempt implements TransactionSynchronization {
         return Executors.newCachedThreadPool(threads);
     }
 
-    /** The owner is null outside of work. Throws CancellationException if it cancels the attempt. */
+    /** The owner is null outside of work. Throws CancellationException if the owner cancels it. */
     Result run(Owner owner) {
         if (owner != null) owner.onStart(this);
         var canBeCancelled = owner != null && calls.options().shutdownTimeout() != null;

@@ -1,0 +1,154 @@
+package sequentialinbox;
+
+import java.util.List;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import org.springframework.boot.availability.AvailabilityChangeEvent;
+import org.springframework.boot.availability.LivenessState;
+import org.springframework.context.ApplicationEventPublisher;
+import org.springframework.util.Assert;
+import org.springframework.util.ReflectionUtils;
+
+/** Starts and stops the workers of all consumers with the application. */
+final class WorkersLifecycle {
+    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
+    /** An application can have several Inbox objects for one database. */
+    private static final Set<WorkersLifecycle> RUNNING = ConcurrentHashMap.newKeySet();
+
+    private final Database database;
+    private final List<Workers> all = new CopyOnWriteArrayList<>();
+    private volatile ApplicationEventPublisher events = event -> {};
+    private volatile boolean isEnabled = true;
+    private volatile boolean isRunning;
+
+    WorkersLifecycle(Database database) {
+        this.database = database;
+    }
+
+    void reportTo(ApplicationEventPublisher events) {
+        this.events = events;
+    }
+
+    void setEnabled(boolean isEnabled) {
+        this.isEnabled = isEnabled;
+    }
+
+    synchronized void add(Processor processor, int concurrency) {
+        checkOnlyHandler(processor);
+        var startsNow = isRunning && isEnabled;
+        if (startsNow) database.checkCanPoll();
+        var workers = new Workers(processor, concurrency);
+        all.add(workers);
+        if (startsNow) workers.start(this::reportBroken);
+    }
+
+    synchronized void start() {
+        if (isRunning) return;
+        all.forEach(it -> checkOnlyHandler(it.processor()));
+        if (isEnabled && !all.isEmpty()) database.checkCanPoll();
+        isRunning = true;
+        RUNNING.add(this);
+        all.replaceAll(Workers::successor);
+        started().forEach(it -> it.start(this::reportBroken));
+    }
+
+    /** Two handlers under one name would each poll the other's messages. */
+    private void checkOnlyHandler(Processor processor) {
+        var name = processor.calls().consumer();
+        var others = RUNNING.stream().filter(it -> it.database.isSameInbox(database));
+        var isOnly = Stream.concat(Stream.of(this), others).flatMap(it -> it.named(name))
+            .allMatch(it -> isSame(it.processor().handler(), processor.handler()));
+        Assert.state(isOnly, () -> "another handler already works for the consumer \"" + name + "\": give each its own"
+            + " name, or use one handler that dispatches by the message's type");
+    }
+
+    /** Each evaluation of a lambda makes a new object, which is the same handler if its fields are the same. */
+    private static boolean isSame(Inbox.Handler one, Inbox.Handler other) {
+        if (one.equals(other)) return true;
+        var type = one.getClass();
+        if (type != other.getClass() || type.getSuperclass() != Object.class) return false;
+        return Stream.of(type.getDeclaredFields()).allMatch(it -> it.trySetAccessible()
+            && Objects.equals(ReflectionUtils.getField(it, one), ReflectionUtils.getField(it, other)));
+    }
+
+    /** Those that should be alive. */
+    Stream<Workers> started() {
+        return isRunning && isEnabled ? all.stream() : Stream.empty();
+    }
+
+    void stop() {
+        synchronized (this) {
+            isRunning = false;
+            RUNNING.remove(this);
+            all.forEach(Workers::stop);
+        }
+        log.info("stopping");
+    }
+
+    /** Waits until these workers have ended. */
+    void join(Predicate<Workers> which) {
+        try {
+            for (var workers : all) {
+                if (which.test(workers)) workers.join();
+            }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    boolean isRunning() {
+        return isRunning;
+    }
+
+    boolean has(Processor processor) {
+        return all.stream().anyMatch(it -> it.processor() == processor);
+    }
+
+    boolean isAlive(Processor processor) {
+        return all.stream().anyMatch(it -> it.processor() == processor && it.isAlive());
+    }
+
+    /** Those of every consumer with this name. */
+    Stream<Workers> named(String consumer) {
+        return all.stream().filter(it -> it.consumer().equals(consumer));
+    }
+
+    /** A handler that postpones by 0 has asked for its message at once, so this waits for that one. */
+    void drain(Processor processor) {
+        try {
+            while (true) {
+                var polledAt = Time.now();
+                if (processNext(processor)) continue;
+                if (polledAt >= processor.shortDelaysEndAt()) return;
+                Thread.sleep(Math.max(0, processor.shortDelaysEndAt() - Time.now()));
+            }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    private static boolean processNext(Processor processor) throws InterruptedException {
+        var calls = processor.calls();
+        var due = Gate.OF_PROCESS.poll(
+            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.get(0)), calls.policy().lease(), () -> true);
+        if (due.isEmpty()) return false;
+        try {
+            processor.process(due.get(0), null);
+            return true;
+        } finally {
+            Gate.OF_PROCESS.open(due.get(0));
+        }
+    }
+
+    /** Nothing is retried any more, so the application needs a restart, although its other threads go on. */
+    private void reportBroken(Thread poller, Throwable error) {
+        log.error("the workers of {} have stopped", poller.getName(), error);
+        AvailabilityChangeEvent.publish(events, error, LivenessState.BROKEN);
+    }
+}
