@@ -35,8 +35,6 @@ record Calls(
      */
     record Taken(List<Boolean> flags, String place, String lockTimeout) {}
 
-    /** The most that one call takes or polls. */
-    static final int MAX_MESSAGES = 10_000;
     static final String CANCELLED = "57014";
 
     private static final int FIRST_TRY_SECONDS = 5;

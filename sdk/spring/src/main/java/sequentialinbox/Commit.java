@@ -56,7 +56,7 @@ final class Commit implements TransactionSynchronization {
             AbstractPlatformTransactionManager manager, TransactionStatus transaction, Session session, Runnable done) {
         var commit = new Commit(manager, transaction, session, done);
         TransactionSynchronizationManager.registerSynchronization(commit);
-        if (HAS_HIBERNATE) commit.hibernate = HibernateCommit.register(manager, commit);
+        if (HAS_HIBERNATE) commit.hibernate = HibernateCommit.register(manager, commit::finish, commit::committed);
         return commit;
     }
 
@@ -103,7 +103,7 @@ final class Commit implements TransactionSynchronization {
     }
 
     /** Nothing but COMMIT may follow. */
-    void finish() {
+    private void finish() {
         // Spring looks at this mark before the callbacks run, so it would commit in spite of theirs.
         if (transaction.isRollbackOnly()) throw new IllegalStateException(ROLLBACK_ONLY);
         isFinishing = true;
@@ -116,7 +116,7 @@ final class Commit implements TransactionSynchronization {
         return isFinishing;
     }
 
-    void committed() {
+    private void committed() {
         isCommitted = true;
     }
 

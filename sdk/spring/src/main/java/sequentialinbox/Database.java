@@ -28,6 +28,10 @@ final class Database {
         return transactions;
     }
 
+    String schema() {
+        return schema;
+    }
+
     boolean isSameInbox(Database other) {
         return transactions.dataSource() == other.transactions.dataSource() && schema.equals(other.schema);
     }
@@ -66,10 +70,6 @@ final class Database {
         }
         session.afterFailure(failure.get());
         throw failure.get();
-    }
-
-    void install() {
-        Installer.install(this, schema);
     }
 
     /** Throws only if no poll can succeed, and not during an outage. */

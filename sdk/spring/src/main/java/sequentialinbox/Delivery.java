@@ -10,9 +10,8 @@ import sequentialinbox.Inbox.Message;
  */
 record Delivery(Message message, boolean isPolled, boolean isAlone) {
     /** For a message from the application, even one that it has got from a poll. */
-    static Delivery of(Message m, Telemetry telemetry) {
-        var traced = telemetry.headersToStore(m);
-        var headers = traced == null ? null : Headers.clean(traced);
+    static Delivery of(Message m, String headersToStore) {
+        var headers = headersToStore == null ? null : Headers.clean(headersToStore);
         var stored = new Message(Texts.key(m.id()), Texts.key(m.context()), m.payload(), Texts.key(m.type()),
             m.position(), m.key(), headers);
         return new Delivery(stored, false, false);

@@ -1,14 +1,11 @@
 package sequentialinbox;
 
-import java.lang.reflect.Method;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
-import java.util.concurrent.Executor;
-import java.util.concurrent.Executors;
 import java.util.concurrent.TimeoutException;
-import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
@@ -52,12 +49,12 @@ final class HandlerTransaction implements TransactionSynchronization {
     private record Step(int index, long startedAt, LentConnection connection, RunningHandlers.Key key) {}
 
     static final int NOBODY = -1;
-    static final Executor THREADS = daemonThreads();
     /** A handler that takes this long may have met the batch's lock_timeout, and swallowed the error. */
     private static final long SLOW_MILLIS = 18;
 
-    private final Processor processor;
     private final Calls calls;
+    private final Inbox.Handler handler;
+    private final RunningHandlers running;
     private final TransactionRunner transactions;
     private final List<Delivery> deliveries;
     private final List<Span> spans;
@@ -74,9 +71,12 @@ final class HandlerTransaction implements TransactionSynchronization {
     private Thread thread;
     private Result result;
 
-    HandlerTransaction(Processor processor, List<Delivery> deliveries, List<Span> spans, boolean mayWait) {
-        this.processor = processor;
-        this.calls = processor.calls();
+    HandlerTransaction(
+            Calls calls, Inbox.Handler handler, RunningHandlers running, List<Delivery> deliveries, List<Span> spans,
+            boolean mayWait) {
+        this.calls = calls;
+        this.handler = handler;
+        this.running = running;
         this.transactions = calls.database().transactions();
         this.deliveries = List.copyOf(deliveries);
         this.spans = spans;
@@ -90,16 +90,12 @@ final class HandlerTransaction implements TransactionSynchronization {
             .filter(HandlerTransaction.class::isInstance).map(HandlerTransaction.class::cast).findAny();
     }
 
-    /** A method joins the transaction, and asks for this isolation level. */
-    void onJoin(Method method, int level) {
-        processor.checkIsolation(method, level, session);
+    String consumer() {
+        return calls.consumer();
     }
 
-    /** An abandoned handler must not keep the JVM alive. */
-    private static Executor daemonThreads() {
-        var threads = new CustomizableThreadFactory("inbox-handler-");
-        threads.setDaemon(true);
-        return Executors.newCachedThreadPool(threads);
+    int isolation() throws SQLException {
+        return session.isolation();
     }
 
     /** The owner is null outside of work. Throws CancellationException if the owner cancels it. */
@@ -107,7 +103,7 @@ final class HandlerTransaction implements TransactionSynchronization {
         if (owner != null) owner.onStart(this);
         var canBeCancelled = owner != null && calls.options().shutdownTimeout() != null;
         if (calls.policy().timeout() == null && !canBeCancelled) return transact();
-        THREADS.execute(() -> report(transact()));
+        Threads.POOL.execute(() -> report(transact()));
         return watch(calls.policy().timeout(), owner);
     }
 
@@ -181,7 +177,7 @@ final class HandlerTransaction implements TransactionSynchronization {
     /** A single message's step lasts until the commit. In a batch, the next handler must find it completed (W34). */
     private void handle(int index, TransactionStatus transaction) throws Exception {
         var startedAt = enter(index).startedAt;
-        processor.handler().handle(deliveries.get(index).copyOfMessage());
+        handler.handle(deliveries.get(index).copyOfMessage());
         if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
         transaction.flush();
         if (!isBatch()) return;
@@ -204,13 +200,13 @@ final class HandlerTransaction implements TransactionSynchronization {
 
     private synchronized Step enter(int index) {
         if (isAbandoned) throw new CancellationException();
-        var key = processor.running().add(taken.place(), calls, deliveries.get(index).message());
+        var key = running.add(taken.place(), calls, deliveries.get(index).message());
         step = new Step(index, Time.now(), LentConnection.lend(transactions.dataSource(), session), key);
         return step;
     }
 
     private void leave() {
-        processor.running().remove(step.key);
+        running.remove(step.key);
         // This waits for a statement that another thread has started, so a timeout must still be able to cancel it.
         step.connection.revoke();
         synchronized (this) {

@@ -18,15 +18,15 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  */
 final class HibernateCommit implements TransactionObserver {
     private final SessionImplementor session;
-    private final Commit commit;
+    private final Runnable finish;
 
-    private HibernateCommit(SessionImplementor session, Commit commit) {
+    private HibernateCommit(SessionImplementor session, Runnable finish) {
         this.session = session;
-        this.commit = commit;
+        this.finish = finish;
     }
 
     /** Returns null if the manager's current transaction is not one of Hibernate. */
-    static HibernateCommit register(PlatformTransactionManager manager, Commit commit) {
+    static HibernateCommit register(PlatformTransactionManager manager, Runnable finish, Runnable onCommitted) {
         if (!(manager instanceof ResourceTransactionManager owner
             && TransactionSynchronizationManager.getResource(owner.getResourceFactory()) instanceof EntityManagerHolder jpa
             && jpa.getEntityManager().getDelegate() instanceof SessionImplementor session)) return null;
@@ -37,10 +37,10 @@ final class HibernateCommit implements TransactionObserver {
 
             @Override
             public void afterCompletion(int status) {
-                if (status == Status.STATUS_COMMITTED) commit.committed();
+                if (status == Status.STATUS_COMMITTED) onCommitted.run();
             }
         });
-        return new HibernateCommit(session, commit);
+        return new HibernateCommit(session, finish);
     }
 
     /** Optimistic lock modes and Envers act before the commit, and caches and some listeners after it. */
@@ -79,7 +79,7 @@ final class HibernateCommit implements TransactionObserver {
 
     @Override
     public void beforeCompletion() {
-        commit.finish();
+        finish.run();
     }
 
     @Override

@@ -225,7 +225,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
     /** Installs or upgrades inbox.sql. It leaves a newer inbox as it is, so each instance can call it at its start. */
     public void install() {
-        database.install();
+        Installer.install(database);
     }
 
     public Consumer consumer(String name, Handler handler) {
@@ -242,9 +242,13 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         return new Consumer(new Calls(database, name, policy, Options.DEFAULT), handler);
     }
 
+    private Delivery deliveryOf(Message message) {
+        return Delivery.of(message, telemetry.headersToStore(message));
+    }
+
     private <T> T inOwnTransaction(Delivery delivery, Supplier<T> call) {
         caller.checkNotBlocking();
-        return listeners.withoutSkipping(delivery, call);
+        return listeners.withoutSkipping(delivery.message().id(), call);
     }
 
     /**
@@ -301,7 +305,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
         public Outcome process(Message message) {
-            var delivery = Delivery.of(message, telemetry);
+            var delivery = deliveryOf(message);
             var outcome = inOwnTransaction(delivery, () -> processor.process(delivery, null));
             tellWorkers(List.of(outcome));
             return outcome;
@@ -312,7 +316,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          * {@link #withBatchSize}. Acknowledge all if this returns. If it throws, repeat all.
          */
         public List<Outcome> processBatch(List<Message> messages) {
-            var deliveries = messages.stream().map(it -> Delivery.of(it, telemetry)).toList();
+            var deliveries = messages.stream().map(Inbox.this::deliveryOf).toList();
             if (deliveries.isEmpty()) return List.of();
             var outcomes = inOwnTransaction(deliveries.get(0), () -> new Batches(processor, size, null).processAll(deliveries));
             tellWorkers(outcomes);
@@ -327,7 +331,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         /** Stores the message for {@link #work}. Acknowledge it if this returns. */
         public void put(Message message) {
-            var delivery = Delivery.of(message, telemetry);
+            var delivery = deliveryOf(message);
             inOwnTransaction(delivery, () -> {
                 processor.put(delivery);
                 return null;
@@ -340,7 +344,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          * committed. If this throws, also for an invalid message, the transaction cannot commit.
          */
         public void putInTransaction(Message message) {
-            var delivery = Delivery.of(message, telemetry);
+            var delivery = deliveryOf(message);
             caller.join(() -> processor.calls().putInTransaction(delivery), this::wakeWorkers);
         }
 

@@ -28,10 +28,10 @@ final class Installer {
 
     private Installer() {}
 
-    static void install(Database database, String schema) {
+    static void install(Database database) {
         for (int attempt = 1; ; attempt++) {
             try {
-                installOnce(database, schema);
+                installOnce(database);
                 return;
             } catch (RuntimeException error) {
                 if (attempt == ATTEMPTS || !Errors.hasSqlstate(error, "55P03", "40P01")) throw error;
@@ -43,14 +43,14 @@ final class Installer {
         }
     }
 
-    private static void installOnce(Database database, String schema) {
+    private static void installOnce(Database database) {
         var script = script();
         var version = VERSION.matcher(script).results().findFirst().orElseThrow().group();
         var jdbc = database.jdbc();
         database.transaction(session -> {
-            if (!jdbc.queryForList(IS_CURRENT, schema, version).isEmpty()) return null;
+            if (!jdbc.queryForList(IS_CURRENT, database.schema(), version).isEmpty()) return null;
             session.limit(null);
-            jdbc.queryForList(SETTINGS, schema);
+            jdbc.queryForList(SETTINGS, database.schema());
             // With execute(String), an error would quote the whole file.
             return jdbc.execute((StatementCallback<Boolean>) statement -> statement.execute(script));
         });

@@ -1,21 +1,37 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.lang.reflect.Method;
+import java.sql.SQLException;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.interceptor.TransactionAttribute;
 import org.springframework.transaction.interceptor.TransactionAttributeSource;
 import org.springframework.transaction.interceptor.TransactionInterceptor;
+import org.springframework.util.ClassUtils;
 
 /**
- * Tells a handler's transaction about each {@code @Transactional} method that joins it and asks for an isolation level.
+ * Warns once of each {@code @Transactional} method that joins a handler's transaction without getting its isolation level.
  * Spring ignores that level without any event, so this listens where its interceptor looks up the annotation.
  */
-record IsolationWarnings(TransactionAttributeSource annotations) implements TransactionAttributeSource {
+final class IsolationWarnings implements TransactionAttributeSource {
+    private record Join(String consumer, Method method) {}
+
     private static final Set<Integer> JOINING = Set.of(
         TransactionDefinition.PROPAGATION_REQUIRED, TransactionDefinition.PROPAGATION_SUPPORTS,
         TransactionDefinition.PROPAGATION_MANDATORY, TransactionDefinition.PROPAGATION_NESTED);
+
+    private final TransactionAttributeSource annotations;
+    private final Set<Join> checked = ConcurrentHashMap.newKeySet();
+
+    private IsolationWarnings(TransactionAttributeSource annotations) {
+        this.annotations = annotations;
+    }
 
     static void install(ListableBeanFactory beans) {
         for (var interceptor : beans.getBeansOfType(TransactionInterceptor.class, false, false).values()) {
@@ -35,8 +51,20 @@ record IsolationWarnings(TransactionAttributeSource annotations) implements Tran
         var asked = annotations.getTransactionAttribute(method, type);
         if (asked != null && asked.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT
             && JOINING.contains(asked.getPropagationBehavior())) {
-            HandlerTransaction.current().ifPresent(it -> it.onJoin(method, asked.getIsolationLevel()));
+            HandlerTransaction.current().ifPresent(it -> check(it, method, asked.getIsolationLevel()));
         }
         return asked;
+    }
+
+    private void check(HandlerTransaction transaction, Method method, int level) {
+        var join = new Join(transaction.consumer(), method);
+        try {
+            if (!checked.add(join) || transaction.isolation() == level) return;
+            var asked = Stream.of(Isolation.values()).filter(it -> it.value() == level).findAny().orElseThrow();
+            log.warn("{}: {} asks for the isolation level {}, but the handler's transaction has another: use"
+                + " Consumer.withIsolation", join.consumer, ClassUtils.getQualifiedMethodName(method), asked);
+        } catch (SQLException aborted) {
+            checked.remove(join);
+        }
     }
 }

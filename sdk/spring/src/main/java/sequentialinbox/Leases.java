@@ -1,18 +1,16 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.util.ArrayDeque;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentLinkedQueue;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /** Gives back polled messages that will not be finished. If their leases expired, that would count as a crash. */
 final class Leases {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
-
     private record Key(String type, String id) {
         Key(Delivery delivery) {
             this(delivery.message().type(), delivery.message().id());
@@ -51,7 +49,7 @@ final class Leases {
     }
 
     private synchronized boolean wasInterrupted(Delivery delivery) {
-        if (interrupted.size() > Calls.MAX_MESSAGES) interrupted.remove(interrupted.iterator().next());
+        if (interrupted.size() > Options.MAX_MESSAGES) interrupted.remove(interrupted.iterator().next());
         return !interrupted.add(new Key(delivery));
     }
 

@@ -1,8 +1,8 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.util.function.Supplier;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.kafka.support.KafkaUtils;
 import org.springframework.util.ClassUtils;
 
@@ -20,7 +20,6 @@ final class Listeners {
         }
     }
 
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
     private static final long PAUSE_MILLIS = 1000;
     private static final boolean HAS_KAFKA =
         ClassUtils.isPresent("org.springframework.kafka.support.KafkaUtils", Listeners.class.getClassLoader());
@@ -47,7 +46,7 @@ final class Listeners {
         isClosed = true;
     }
 
-    <T> T withoutSkipping(Delivery delivery, Supplier<T> call) {
+    <T> T withoutSkipping(String id, Supplier<T> call) {
         if (IS_REPEATED.get()) return call.get();
         setRepeated(true); // a handler that calls the inbox must get its errors
         var isInterrupted = false;
@@ -56,7 +55,7 @@ final class Listeners {
                 try {
                     return call.get();
                 } catch (RuntimeException error) {
-                    var reason = "message " + delivery.message().id() + " is not stored after " + Errors.describe(error);
+                    var reason = "message " + id + " is not stored after " + Errors.describe(error);
                     if (isKafkaListener()) {
                         if (isStopping || isInterrupted) throw new Stop(reason, null);
                     } else if (isClosed || !isRabbitListener()) {

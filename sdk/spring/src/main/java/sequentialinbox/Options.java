@@ -9,10 +9,12 @@ import org.springframework.util.Assert;
  * record {@link Inbox.Policy} would break the programs that deserialize it or match it with a pattern.
  */
 record Options(int batchSize, Isolation isolation, Duration pollInterval, Duration shutdownTimeout) {
+    /** The most that one call takes or polls. */
+    static final int MAX_MESSAGES = 10_000;
     static final Options DEFAULT = new Options(1, Isolation.DEFAULT, Duration.ofSeconds(1), null);
 
     Options {
-        Assert.isTrue(batchSize >= 1 && batchSize <= Calls.MAX_MESSAGES, "the batchSize must be between 1 and 10,000");
+        Assert.isTrue(batchSize >= 1 && batchSize <= MAX_MESSAGES, "the batchSize must be between 1 and 10,000");
         Assert.notNull(isolation, "the isolation must not be null");
         Assert.isTrue(Inbox.Policy.isDelay(pollInterval) && !pollInterval.isZero(),
             "the pollInterval must be more than 0, and at most 1,000 years");

@@ -1,24 +1,16 @@
 package sequentialinbox;
 
-import java.lang.reflect.Method;
-import java.sql.SQLException;
+import static sequentialinbox.Log.log;
+
 import java.time.Duration;
 import java.util.List;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.stream.Stream;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
-import org.springframework.transaction.annotation.Isolation;
-import org.springframework.util.ClassUtils;
 import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.HandlerTransaction.Result;
 import sequentialinbox.Inbox.Outcome;
 
 /** Makes sure that each delivery ends up processed or stored. It throws if the inbox could not be told. */
 final class Processor {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
     /** A delay of 0 gives a message back. It would keep its place at the front, and starve the others (W9). */
     private static final Duration SHORTEST_DELAY = Duration.ofMillis(100);
     private static final int PUT_REPEATS = 20;
@@ -29,7 +21,6 @@ final class Processor {
     private final Inbox.Handler handler;
     private final RunningHandlers running;
     private final Telemetry telemetry;
-    private final Set<Method> checkedMethods = ConcurrentHashMap.newKeySet();
     private final AtomicBoolean hasWarnedOfBatches = new AtomicBoolean();
     private volatile long shortDelaysEndAt = Long.MIN_VALUE;
 
@@ -46,10 +37,6 @@ final class Processor {
 
     Inbox.Handler handler() {
         return handler;
-    }
-
-    RunningHandlers running() {
-        return running;
     }
 
     /** When all messages are due whose postponement was lengthened. */
@@ -117,24 +104,12 @@ final class Processor {
     }
 
     private Result transact(List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
-        var result = new HandlerTransaction(this, deliveries, spans, mayWait).run(owner);
+        var result = new HandlerTransaction(calls, handler, running, deliveries, spans, mayWait).run(owner);
         if (result.isCommitted() && result.error() != null) {
             log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
                 calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
         }
         return result;
-    }
-
-    /** Warns once for each method that joins a handler's transaction, and does not get the level that it asks for. */
-    void checkIsolation(Method method, int level, Session session) {
-        try {
-            if (!checkedMethods.add(method) || session.isolation() == level) return;
-            var asked = Stream.of(Isolation.values()).filter(it -> it.value() == level).findAny().orElseThrow();
-            log.warn("{}: {} asks for the isolation level {}, but the handler's transaction has another: use"
-                + " Consumer.withIsolation", calls.consumer(), ClassUtils.getQualifiedMethodName(method), asked);
-        } catch (SQLException aborted) {
-            checkedMethods.remove(method);
-        }
     }
 
     /** A put is idempotent, so it is repeated if the pool has handed out a bad connection (W29). */

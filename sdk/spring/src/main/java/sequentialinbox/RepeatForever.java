@@ -1,10 +1,10 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.util.Map;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.kafka.KafkaException;
 import org.springframework.kafka.listener.DefaultErrorHandler;
 import org.springframework.kafka.listener.ListenerUtils;
@@ -13,7 +13,6 @@ import org.springframework.util.backoff.FixedBackOff;
 
 /** Repeats what a listener has failed on every second, whatever the error. */
 final class RepeatForever extends DefaultErrorHandler {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
     private static final long PAUSE_MILLIS = 1000;
 
     RepeatForever() {

@@ -1,15 +1,13 @@
 package sequentialinbox;
 
 import static java.util.concurrent.TimeUnit.SECONDS;
+import static sequentialinbox.Log.log;
 
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
-import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 import sequentialinbox.Inbox.Message;
 
 /**
@@ -17,8 +15,6 @@ import sequentialinbox.Inbox.Message;
  * again. If it were started again, one message that hangs would occupy every worker.
  */
 final class RunningHandlers {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
-
     /** In a sequence with declared types, two messages can have the same id. */
     record Key(String place, String consumer, String type, String id) {}
 
@@ -52,9 +48,7 @@ final class RunningHandlers {
 
     synchronized void startWatching() {
         if (watch != null) return;
-        var threads = new CustomizableThreadFactory("inbox-leases-");
-        threads.setDaemon(true);
-        watch = Executors.newSingleThreadScheduledExecutor(threads);
+        watch = Executors.newSingleThreadScheduledExecutor(Threads.daemons("inbox-leases-"));
         var unused = watch.scheduleWithFixedDelay(this::reportOverdue, 1, 1, SECONDS);
     }
 

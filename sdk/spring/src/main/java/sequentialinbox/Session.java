@@ -1,5 +1,7 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.net.SocketTimeoutException;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -8,8 +10,6 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.jdbc.CannotGetJdbcConnectionException;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -23,8 +23,6 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  */
 final class Session implements TransactionSynchronization {
     static final Duration DEADLINE = Duration.ofSeconds(10);
-
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
 
     private final DataSource dataSource;
     /** The consumer has left a COMMIT waiting. So that no more pile up, the next ones have no deadline. */
@@ -105,7 +103,7 @@ final class Session implements TransactionSynchronization {
         if (isCommitting) {
             isCommitLate.set(true);
         } else {
-            HandlerTransaction.THREADS.execute(this::cancel);
+            Threads.POOL.execute(this::cancel);
         }
     }
 

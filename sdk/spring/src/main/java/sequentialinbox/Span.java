@@ -1,7 +1,10 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import io.micrometer.observation.Observation;
 import java.util.Locale;
+import java.util.function.Supplier;
 import sequentialinbox.Inbox.Outcome;
 
 /**
@@ -31,8 +34,8 @@ final class Span {
     /** Starts it if necessary, and makes it current in this thread until the result is run. */
     Runnable enter() {
         if (observation.isNoop()) return () -> {};
-        var scope = Telemetry.guarded(() -> start().openScope(), Observation.Scope.NOOP);
-        return () -> Telemetry.guarded(scope::close);
+        var scope = guarded(() -> start().openScope(), Observation.Scope.NOOP);
+        return () -> guarded(scope::close);
     }
 
     void fail(Throwable cause) {
@@ -62,7 +65,7 @@ final class Span {
 
     /** Prometheus needs the same tags on all meters of a name, so error.type is always there. */
     private synchronized void stop(String name, String outcome) {
-        Telemetry.guarded(() -> {
+        guarded(() -> {
             start().lowCardinalityKeyValue("inbox.outcome", outcome)
                 .lowCardinalityKeyValue("error.type", error == null ? "none" : error.getClass().getName());
             observation.getContext().setName(name);
@@ -70,5 +73,22 @@ final class Span {
             observation.stop();
         });
         isEnded = true;
+    }
+
+    /** An error in telemetry must not affect a message. */
+    static <T> T guarded(Supplier<T> work, T otherwise) {
+        try {
+            return work.get();
+        } catch (RuntimeException | LinkageError error) {
+            log.debug("telemetry has failed with {}", Errors.describe(error));
+            return otherwise;
+        }
+    }
+
+    static void guarded(Runnable work) {
+        guarded(() -> {
+            work.run();
+            return null;
+        }, null);
     }
 }

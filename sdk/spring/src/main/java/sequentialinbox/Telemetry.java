@@ -1,5 +1,7 @@
 package sequentialinbox;
 
+import static sequentialinbox.Span.guarded;
+
 import io.micrometer.observation.Observation;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.observation.transport.ReceiverContext;
@@ -10,8 +12,6 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.function.Supplier;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
@@ -22,7 +22,6 @@ final class Telemetry {
     /** The current span, as the headers that would propagate it. */
     private record Current(String traceId, Map<String, String> headers) {}
 
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
     private static final boolean HAS_TRACING =
         ClassUtils.isPresent("io.micrometer.tracing.Tracer", Telemetry.class.getClassLoader());
     /** The trace context of W3C and of B3. A propagator's other headers are baggage, which must not be stored. */
@@ -86,23 +85,6 @@ final class Telemetry {
 
     private static String lower(String name) {
         return name.toLowerCase(Locale.ROOT);
-    }
-
-    /** An error in telemetry must not affect a message. */
-    static <T> T guarded(Supplier<T> work, T otherwise) {
-        try {
-            return work.get();
-        } catch (RuntimeException | LinkageError error) {
-            log.debug("telemetry has failed with {}", Errors.describe(error));
-            return otherwise;
-        }
-    }
-
-    static void guarded(Runnable work) {
-        guarded(() -> {
-            work.run();
-            return null;
-        }, null);
     }
 
     /** A class of its own, because Micrometer Tracing is optional. */

@@ -2,6 +2,7 @@ package sequentialinbox;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
+import static sequentialinbox.Log.log;
 
 import java.util.ArrayList;
 import java.util.Comparator;
@@ -14,8 +15,6 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Semaphore;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 import sequentialinbox.Inbox.Outcome;
 
@@ -24,7 +23,6 @@ import sequentialinbox.Inbox.Outcome;
  * once.
  */
 final class Workers {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
     /** A poll skips a context that the broker's reader has locked for a moment, so an empty one proves little (W19). */
     private static final long FIRST_WAIT_MILLIS = 10;
 
@@ -172,7 +170,7 @@ final class Workers {
         leases.giveBackOwed();
         var perThread = size.get();
         var count = (long) (concurrency - shares.size()) * perThread;
-        return isWanted() ? calls.poll((int) Math.min(count, Calls.MAX_MESSAGES), perThread) : List.of();
+        return isWanted() ? calls.poll((int) Math.min(count, Options.MAX_MESSAGES), perThread) : List.of();
     }
 
     /** Gives each context's run, whose rows are adjacent, to the thread that has the least so far (W38). */

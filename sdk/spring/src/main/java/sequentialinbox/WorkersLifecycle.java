@@ -1,5 +1,7 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
@@ -7,8 +9,6 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.LivenessState;
 import org.springframework.context.ApplicationEventPublisher;
@@ -17,7 +17,6 @@ import org.springframework.util.ReflectionUtils;
 
 /** Starts and stops the workers of all consumers with the application. */
 final class WorkersLifecycle {
-    private static final Logger log = LoggerFactory.getLogger(Inbox.class);
     /** An application can have several Inbox objects for one database. */
     private static final Set<WorkersLifecycle> RUNNING = ConcurrentHashMap.newKeySet();
 
