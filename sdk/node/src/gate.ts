@@ -1,8 +1,7 @@
 // A crash counts against every suspect (`alone`) that the process has polled, so all its consumers share one gate
 // (W20). While it is closed, no poll starts.
 
-import { setImmediate } from "node:timers/promises";
-import { waitAtMost } from "./time.js";
+import { nextTurn, waitAtMost } from "./time.js";
 
 const OTHER_POLLS_MS = 1000;
 
@@ -37,6 +36,6 @@ export async function open(): Promise<void> {
   closed = false;
   for (const wake of waiting) wake();
   waiting.clear();
-  await setImmediate();
+  await nextTurn();
   await pollsEnded(OTHER_POLLS_MS);
 }

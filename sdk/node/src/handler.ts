@@ -29,8 +29,8 @@ export class Runner {
     this.#settings = settings;
   }
 
-  /** Runs the handler of a taken message, and then `finish`, both within the timeout. Returns the revoked loan. */
-  async run(transaction: Transaction, message: Message, finish: () => Promise<void>): Promise<Loan> {
+  /** Runs the handler of a taken message, and waits for its queued queries, both within the timeout. Returns the revoked loan. */
+  async run(transaction: Transaction, message: Message): Promise<Loan> {
     const loan = new Loan(transaction, (text) => warnOnce(this.#settings, text));
     const controller = new AbortController();
     const { timeoutMs } = this.#settings;
@@ -43,7 +43,7 @@ export class Runner {
     try {
       await this.#call(loan, message, controller.signal);
       loan.checkClosed();
-      await finish();
+      await transaction.checkIntact();
       loan.checkComplete();
       return loan;
     } catch (error) {

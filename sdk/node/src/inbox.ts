@@ -18,7 +18,7 @@ const READ_ONLY_REPEATS = 2;
 
 /**
  * Ends a batch's deadlock with another batch, and that of a handler whose second connection waits for its own batch
- * (W36). Its first row has the lock_timeout that done() restores.
+ * (W36). Its first row has the lock_timeout that doneAtCommit() restores.
  */
 export const BATCH_LIMITS = `
   SHOW lock_timeout; SET LOCAL lock_timeout = 20;
@@ -65,10 +65,11 @@ export class Inbox {
     return this.#call(transaction, "inbox_take_batch", Object.fromEntries(arrays));
   }
 
-  async done(transaction: Transaction, lockTimeout?: string): Promise<void> {
-    transaction.commitDeadlineMs = this.#patienceMs; // COMMIT runs the handler's deferred triggers
+  /** Makes the transaction send inbox_done() in one text with its COMMIT. If that call fails, the server skips the COMMIT. */
+  doneAtCommit(transaction: Transaction, lockTimeout?: string): void {
     const restore = lockTimeout === undefined ? "" : `SET LOCAL lock_timeout = ${escapeLiteral(lockTimeout)}; `;
-    await transaction.query(`${restore}SELECT ${this.#qualified("inbox_done")}()`);
+    transaction.commitText = `${restore}SELECT ${this.#qualified("inbox_done")}(); COMMIT`;
+    transaction.commitDeadlineMs = this.#patienceMs; // COMMIT runs the handler's deferred triggers
   }
 
   /** It is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */

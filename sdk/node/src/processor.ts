@@ -10,6 +10,7 @@ import { logFailure, warnOnce } from "./log.js";
 import { keyOf, type Job } from "./message.js";
 import type { Settings } from "./policy.js";
 import { Attempt } from "./telemetry.js";
+import { nextTurn } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
@@ -106,7 +107,7 @@ export class Processor {
       return await this.#transact(async (transaction) => {
         if (!(await this.inbox.take(transaction, job.args))) return "not_taken";
         taken = transaction;
-        await this.#handle(transaction, job, () => this.inbox.done(transaction));
+        await this.#finish(transaction, [await this.#handle(transaction, job)]);
         return "processed";
       });
     } catch (error) {
@@ -137,11 +138,12 @@ export class Processor {
         for (const job of jobs.filter((_, index) => results[index])) {
           const attempt = this.#newAttempt(job);
           attempts.set((running = job), attempt);
-          loans.push(await attempt.run(() => this.#handleInBatch(transaction, job)));
+          const began = performance.now();
+          loans.push(await attempt.run(() => this.#handle(transaction, job)));
+          if (performance.now() - began >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
         }
         running = undefined;
-        if (loans.length > 0) await this.inbox.done(transaction, before?.lock_timeout);
-        for (const loan of loans) loan.checkComplete();
+        if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
       }, BATCH_LIMITS);
       this.size.afterBatch(performance.now() - start, jobs.length);
@@ -173,18 +175,17 @@ export class Processor {
     return new Attempt(this.#settings.name, job.message);
   }
 
-  #handle(transaction: Transaction, job: Job, finish: () => Promise<void>): Promise<Loan> {
+  #handle(transaction: Transaction, job: Job): Promise<Loan> {
     const state = this.#open.get(transaction) ?? {};
     state.handlerSince = performance.now();
-    return this.#runner.run(transaction, job.message, finish).finally(() => (state.handlerSince = undefined));
+    return this.#runner.run(transaction, job.message).finally(() => (state.handlerSince = undefined));
   }
 
-  #handleInBatch(transaction: Transaction, job: Job): Promise<Loan> {
-    const start = performance.now();
-    return this.#handle(transaction, job, async () => {
-      await transaction.checkIntact();
-      if (performance.now() - start >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
-    });
+  /** An ORM sends a query that nobody awaits only some promises later. Its refusal must come before the COMMIT. */
+  async #finish(transaction: Transaction, loans: Loan[], lockTimeout?: string): Promise<void> {
+    await nextTurn();
+    for (const loan of loans) loan.checkComplete();
+    this.inbox.doneAtCommit(transaction, lockTimeout);
   }
 
   async #postpone(job: Job, delayMs: number): Promise<Outcome> {

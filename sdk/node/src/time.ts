@@ -1,3 +1,5 @@
+import { promisify } from "node:util";
+
 /** The inbox's limit of 1,000 years. PostgreSQL compares intervals as if a year had 360 days. */
 export const MAX_INTERVAL_MS = 1000 * 360 * 86_400_000;
 
@@ -8,6 +10,9 @@ export const MAX_TIMER_MS = 2 ** 31 - 1;
 export function interval(ms: number): string {
   return `${Math.min(Math.max(ms, 0), MAX_INTERVAL_MS).toFixed(3)} ms`;
 }
+
+/** Resolves when the event loop has had a turn. Fake timers that a user's test installs later do not hold it up. */
+export const nextTurn: () => Promise<void> = promisify(setImmediate);
 
 export function after(ms: number, action: () => void): NodeJS.Timeout {
   return setTimeout(action, Math.min(Math.max(ms, 0), MAX_TIMER_MS));

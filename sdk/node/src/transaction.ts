@@ -42,6 +42,7 @@ export interface Modes extends Pick<Policy, "isolation"> {
 /** A transaction on a connection of the pool. */
 export class Transaction {
   readonly client: PoolClient;
+  commitText = "COMMIT";
   commitDeadlineMs = DEADLINE_MS;
   /** Lets the running handler know of abort(). */
   onAbort: ((reason: Error) => void) | undefined;
@@ -105,7 +106,7 @@ export class Transaction {
 
   async #commitDurably(): Promise<void> {
     try {
-      await this.query("COMMIT", [], this.#database.isCommitStuck ? Infinity : this.commitDeadlineMs);
+      await this.query(this.commitText, [], this.#database.isCommitStuck ? Infinity : this.commitDeadlineMs);
       this.#database.isCommitStuck = false;
     } catch (error) {
       if (error instanceof DeadlineError) this.#database.isCommitStuck = true;
@@ -143,7 +144,11 @@ export class Transaction {
   async checkIntact(): Promise<void> {
     this.#checkUsable();
     const isIdle = (this.client as { readyForQuery?: boolean }).readyForQuery;
-    if (!isIdle || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
+    try {
+      if (!isIdle || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
+    } catch (error) {
+      if (!this.hasEnded) throw error;
+    }
     if (this.hasEnded) throw new Error("the handler has ended the transaction");
   }
 

@@ -74,7 +74,7 @@ const endings: Record<string, [(db: pg.PoolClient) => Promise<unknown>, RegExp]>
   "a ROLLBACK and a write in one text": [(db) => db.query(`SELECT '\\'; ROLLBACK; ${LATE}`), /query of its own/],
   "ROLLBACK AND CHAIN": [(db) => db.query("ROLLBACK AND CHAIN"), /query of its own/],
   "a ROLLBACK in a query object": [(db) => db.query(new Cursor("ROLLBACK")).read(1), /query object/],
-  "a ROLLBACK that its text hides": [(db) => db.query("/* /* nested */ */ ROLLBACK"), /inbox_done|has ended/],
+  "a ROLLBACK that its text hides": [(db) => db.query("/* /* nested */ */ ROLLBACK"), /has ended/],
   "a BEGIN without an end": [(db) => db.query("BEGIN"), /left a nested transaction open/],
   "two transactions at once": [(db) => Promise.allSettled([1, 2].map(() => drizzle(db).transaction(async () => {}))), /at once/],
 };
@@ -176,6 +176,32 @@ test("half of a branch that nobody awaits is not committed", async () => {
   assert.deepEqual(await ledger(), []);
 });
 
+test("a query that nobody awaits fails the handler, although it comes just after the handler's end", async () => {
+  const consumer = billing(async (db, message) => void setImmediate(() => book(db, message).catch(() => {})));
+  assert.equal(await consumer.process({ id: "m" }), "retry");
+  assert.match(await lastError(), ENDED);
+});
+
+const ORPHAN = "CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree INITIALLY DEFERRED); INSERT INTO tree VALUES (1, 2)";
+const trips: Record<string, [(db: pg.PoolClient) => Promise<unknown>, RegExp]> = {
+  "a swallowed error": [(db) => db.query("SELECT 1 / 0").catch(() => {}), /transaction is aborted/],
+  "a ROLLBACK that its text hides": [(db) => db.query("/* /* nested */ */ ROLLBACK"), /has ended the transaction/],
+  "a deferred constraint": [(db) => db.query(ORPHAN), /violates foreign key/],
+};
+for (const [name, [fault, reason]] of Object.entries(trips)) {
+  test(`process takes four round trips, and still notices ${name}`, async (t) => {
+    const single = new pg.Pool({ connectionString, max: 1 });
+    t.after(() => single.end());
+    let count = 0;
+    single.on("connect", (client) => client.connection.on("readyForQuery", () => count++));
+    const consumer = new Consumer(single, "billing", (db, message) => book(db, message).then(() => message.id === "bad" && fault(db)));
+    assert.deepEqual([await consumer.process({ id: "good" }), count], ["processed", 4]);
+    assert.deepEqual([await consumer.process({ id: "good" }), count], ["not_taken", 4 + 3]);
+    assert.deepEqual([await consumer.process({ id: "bad" }), await ledger()], ["retry", ["good"]]);
+    assert.match(await lastError(), reason);
+  });
+}
+
 for (const throws of [false, true]) {
   test(`a handler that ${throws ? "throws" : "returns"} with an open cursor fails`, async () => {
     const consumer = billing(async (db, message) => {
@@ -219,9 +245,4 @@ test("a failure sends no second ROLLBACK on a connection that the next message h
   });
   assert.deepEqual(await Promise.all(["fails", "next"].map((id) => consumer.process({ id }))), ["retry", "processed"]);
   assert.deepEqual(await ledger(), ["next"]);
-});
-
-test("a statement that was answered while the event loop was blocked has met its deadline", async () => {
-  const block = (): unknown => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_500);
-  assert.equal(await billing(async () => void setImmediate(block)).process({ id: "m" }), "processed");
 });

@@ -85,6 +85,15 @@ test("a COMMIT that misses its deadline is not cancelled, and the next has none 
   assert.deepEqual(deadlines, [10_000, "0 cancel requests", undefined, 10_000]);
 });
 
+test("a statement that was answered while the event loop was blocked has met its deadline", async (t) => {
+  const consumer = new Consumer(interceptedPool(t, (text, send) => {
+    const answer = send();
+    if (text === "BEGIN") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_500);
+    return answer;
+  }), "billing", book);
+  assert.equal(await consumer.process({ id: "m" }), "processed");
+});
+
 test("a poll's deadline doubles while polls miss it", async (t) => {
   const [deadline, deadlines] = [watchDeadlines(t), [] as unknown[]];
   const consumer = new Consumer(interceptedPool(t, (text, send, client) => {
