@@ -12,6 +12,7 @@ const FUNCTION_BODY = /\bbegin atomic\b.*?; ?end\b/g;
 const ANY_CONTROL = /^(begin|start|commit|end|abort|rollback(?!( work| transaction)? to\b)|prepare transaction$)\b/;
 
 export function controlOf(sql: string): Control | undefined {
+  if (!/begin|commit|end|abort|rollback|transaction/i.test(sql)) return undefined; // most queries need no parsing
   const statements = statementsOf(sql);
   const only = statements.length === 1 ? String(statements[0]) : "";
   const isolation = /isolation level (serializable|\w+ \w+)/.exec(only)?.[1];

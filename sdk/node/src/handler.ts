@@ -3,7 +3,7 @@ import type { PoolClient } from "pg";
 import { wrongType } from "./errors.js";
 import { Loan } from "./loan.js";
 import { warn, warnOnce } from "./log.js";
-import { copyOf, keyOf, type Message } from "./message.js";
+import { copyOf, type Job, type Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { after } from "./time.js";
 import type { Transaction } from "./transaction.js";
@@ -30,7 +30,7 @@ export class Runner {
   }
 
   /** Runs the handler of a taken message, and waits for its queued queries, both within the timeout. Returns the revoked loan. */
-  async run(transaction: Transaction, message: Message): Promise<Loan> {
+  async run(transaction: Transaction, job: Job): Promise<Loan> {
     const loan = new Loan(transaction, (text) => warnOnce(this.#settings, text));
     const controller = new AbortController();
     const { timeoutMs } = this.#settings;
@@ -41,7 +41,7 @@ export class Runner {
       controller.abort(reason);
     };
     try {
-      await this.#call(loan, message, controller.signal);
+      await this.#call(loan, job, controller.signal);
       loan.checkClosed();
       await transaction.checkIntact();
       loan.checkComplete();
@@ -56,13 +56,12 @@ export class Runner {
     }
   }
 
-  async #call(loan: Loan, message: Message, signal: AbortSignal): Promise<void> {
+  async #call(loan: Loan, { message, key }: Job, signal: AbortSignal): Promise<void> {
     // A handler can outlive its session. If its message were started again and again, it would occupy every worker.
-    const key = keyOf(message);
     if (this.#running.has(key)) throw new Error("an earlier handler of this message is still running");
     this.#running.add(key);
-    const warning = `the handler of message ${JSON.stringify(message.id)} has outlived its lease`;
-    const lease = after(this.#settings.leaseMs, () => warn(this.#settings, warning)).unref();
+    const logOverdue = (): void => warn(this.#settings, `the handler of message ${JSON.stringify(message.id)} has outlived its lease`);
+    const lease = after(this.#settings.leaseMs, logOverdue).unref();
     try {
       const result = await this.#handle(loan.db, copyOf(message), signal);
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, which has not run");

@@ -49,6 +49,8 @@ export type Arguments = Record<string, unknown>;
 export interface Job {
   readonly delivery: Delivery;
   readonly message: Message;
+  /** Identifies the message among those of its consumer (W21). */
+  readonly key: string;
   readonly args: Arguments;
   /** The inbox has its content, so `args` leaves that out. */
   readonly isPolled: boolean;
@@ -59,8 +61,8 @@ export interface Job {
 export function jobOf(delivery: Delivery, isPolled: boolean): Job {
   const message = checkedMessage(delivery, isPolled);
   const { id, context, type, position, alone } = message;
-  const args = { id, context, type, position, ...(isPolled ? {} : contentOf(message)) };
-  return { delivery, message, args, isPolled, runsAlone: alone ? "suspect" : undefined };
+  const args = Object.assign({ id, context, type, position }, isPolled ? undefined : contentOf(message));
+  return { delivery, message, key: JSON.stringify([type ?? null, id]), args, isPolled, runsAlone: alone ? "suspect" : undefined };
 }
 
 /** A handler can change its copy, because the message may yet be stored, or run again after its batch (W34). */
@@ -70,18 +72,13 @@ export function copyOf(message: Message): Message {
   return { ...message, ...copy, headers: headers && structuredClone(headers) };
 }
 
-/** Identifies a message among those of one consumer (W21). */
-export function keyOf({ type, id }: Message): string {
-  return JSON.stringify([type ?? null, id]);
-}
-
 /** Throws for a wrong type, which pg would convert to some text. */
 function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
-  return {
-    ...delivery,
-    id: optional(delivery.id, (it) => key("id", it)) ?? null,
-    context: optional(delivery.context, (it) => key("context", it)),
+  // In Node 20, a literal that spreads an object and then adds fields costs several times as much.
+  return Object.assign({}, delivery, {
+    id: optional(delivery.id, (it) => keyText("id", it)) ?? null,
+    context: optional(delivery.context, (it) => keyText("context", it)),
     type: optional(delivery.type, (it) => storedKey(text("type", decoded(it)))),
     position: optional(delivery.position, position),
     payload: optional(delivery.payload, (it) => bytes("payload", it)),
@@ -89,7 +86,7 @@ function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
     messageKey: optional(delivery.messageKey, (it) => bytes("messageKey", it)),
     headers: (isPolled ? delivery.headers : optional(delivery.headers, (it) => jsonObject(it, String))) as Message["headers"],
     attempts: delivery.attempts ?? 0,
-  };
+  });
 }
 
 /** A string is sent as its bytes. The inbox stores the same, and the database's encoding cannot refuse them. */
@@ -112,7 +109,7 @@ function optional<From, To>(value: From | null | undefined, convert: (value: Fro
 }
 
 /** A number beyond 2^53 has already been rounded, perhaps to the id of another message. */
-function key(name: string, value: unknown): string {
+function keyText(name: string, value: unknown): string {
   if (typeof value === "string" || types.isUint8Array(value)) return storedKey(text(name, decoded(value)));
   if (typeof value === "bigint" || Number.isSafeInteger(value)) return String(value);
   throw wrongType(name, "a string, bytes, a safe integer or a bigint", value);

@@ -7,7 +7,7 @@ import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
 import type { Loan } from "./loan.js";
 import { logFailure, warnOnce } from "./log.js";
-import { keyOf, type Job } from "./message.js";
+import type { Job } from "./message.js";
 import type { Settings } from "./policy.js";
 import { Attempt } from "./telemetry.js";
 import { nextTurn } from "./time.js";
@@ -55,7 +55,7 @@ export class Processor {
   }
 
   mayCrashServer(job: Job): boolean {
-    return (this.#losses.get(keyOf(job.message)) ?? 0) >= 2;
+    return (this.#losses.get(job.key) ?? 0) >= 2;
   }
 
   /** From now on, the calls that process messages reject, and record no failure. */
@@ -99,9 +99,8 @@ export class Processor {
   }
 
   async #processAlone(job: Job, attempt: Attempt): Promise<Outcome> {
-    const key = keyOf(job.message);
-    const losses = this.#losses.get(key) ?? 0;
-    this.#losses.delete(key);
+    const losses = this.#losses.get(job.key) ?? 0;
+    this.#losses.delete(job.key);
     let taken: Transaction | undefined;
     try {
       return await this.#transact(async (transaction) => {
@@ -120,7 +119,7 @@ export class Processor {
       const { lost } = taken;
       return this.fail(job, error, lost).catch((refusal) => {
         if (this.#losses.size === MAX_LOSSES) this.#losses.clear();
-        if (lost) this.#losses.set(key, losses + 1);
+        if (lost) this.#losses.set(job.key, losses + 1);
         throw refusal;
       });
     }
@@ -178,7 +177,7 @@ export class Processor {
   #handle(transaction: Transaction, job: Job): Promise<Loan> {
     const state = this.#open.get(transaction) ?? {};
     state.handlerSince = performance.now();
-    return this.#runner.run(transaction, job.message).finally(() => (state.handlerSince = undefined));
+    return this.#runner.run(transaction, job).finally(() => (state.handlerSince = undefined));
   }
 
   /** An ORM sends a query that nobody awaits only some promises later. Its refusal must come before the COMMIT. */

@@ -126,7 +126,8 @@ export class Transaction {
     // If the event loop was blocked, the answer may be there. Node reads it after the timers, and before the immediates.
     const timer = deadlineMs === Infinity ? undefined : after(deadlineMs, () => (verdict = setImmediate(giveUp)));
     try {
-      const results = await this.client.query<Row>({ text, values, types: ownParsers });
+      // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
+      const results = await this.client.query<Row>(values.length > 0 ? { text, values, types: ownParsers } : text);
       return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
     } catch (error) {
       if (sqlstateOf(error) === "25006") outages.add(Object(error));

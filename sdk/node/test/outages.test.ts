@@ -12,8 +12,8 @@ type Interceptor = (text: string, send: () => Promise<unknown>, client: pg.PoolC
 function interceptedPool(t: TestContext, intercept: Interceptor): pg.Pool {
   const intercepted = new pg.Pool({ connectionString }).on("connect", (client) => {
     const { query } = client;
-    const replacement = (...args: [{ text?: string }]): Promise<unknown> =>
-      intercept(args[0].text ?? "", () => Reflect.apply(query, client, args), client);
+    const replacement = (...args: [string | { text: string }]): Promise<unknown> =>
+      intercept(typeof args[0] === "string" ? args[0] : args[0].text, () => Reflect.apply(query, client, args), client);
     Object.assign(client, { query: replacement });
   });
   t.after(() => intercepted.end());
