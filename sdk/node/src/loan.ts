@@ -1,6 +1,6 @@
 import type { PoolClient, QueryResult } from "pg";
-import { controlOf } from "./control.js";
 import { Nesting } from "./nesting.js";
+import { controlOf } from "./transaction-statements.js";
 import type { Transaction } from "./transaction.js";
 
 type Callback = (error: Error | null, result?: QueryResult) => void;

@@ -1,12 +1,7 @@
 import type { Pool } from "pg";
 import { kindOf } from "./errors.js";
 import type { Message } from "./message.js";
-import type { Settings } from "./policy.js";
-
-/** `console`, pino, winston and NestJS's Logger all fit. */
-export interface Logger {
-  warn(message: string): unknown;
-}
+import type { Logger, Settings } from "./policy.js";
 
 export function log(logger: Logger, text: string): void {
   try {

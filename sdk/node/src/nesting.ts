@@ -1,6 +1,6 @@
 import type { PoolClient, QueryResult } from "pg";
-import type { Control } from "./control.js";
 import { ownParsers } from "./parsers.js";
+import type { Control } from "./transaction-statements.js";
 
 const SAVEPOINT = "SAVEPOINT inbox_nested";
 

@@ -1,5 +1,4 @@
 import { wrongType } from "./errors.js";
-import type { Logger } from "./log.js";
 import { MAX_INTERVAL_MS, MAX_TIMER_MS } from "./time.js";
 
 const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
@@ -21,6 +20,11 @@ export interface Policy {
   shutdownTimeoutMs?: number | undefined;
   /** The level of the transactions in which handlers run. The default is that of the connection. */
   isolation?: (typeof ISOLATION_LEVELS)[number] | undefined;
+}
+
+/** `console`, pino, winston and NestJS's Logger all fit. */
+export interface Logger {
+  warn(message: string): unknown;
 }
 
 export interface Options extends Partial<Policy> {

@@ -9,7 +9,7 @@ import type { Loan } from "./loan.js";
 import { logFailure, warnOnce } from "./log.js";
 import type { Job } from "./message.js";
 import type { Settings } from "./policy.js";
-import { Attempt } from "./telemetry.js";
+import { Span } from "./telemetry.js";
 import { nextTurn } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
 
@@ -65,14 +65,14 @@ export class Processor {
   }
 
   async process(job: Job): Promise<Outcome> {
-    const attempt = this.#newAttempt(job);
+    const span = this.#newSpan(job);
     try {
-      const outcome = await attempt.run(() => this.#processAlone(job, attempt));
-      attempt.end(outcome);
+      const outcome = await span.run(() => this.#processAlone(job, span));
+      span.end(outcome);
       return outcome;
     } catch (error) {
-      attempt.fail(error);
-      attempt.end("error");
+      span.fail(error);
+      span.end("error");
       throw error;
     }
   }
@@ -98,7 +98,7 @@ export class Processor {
     return this.#logged(job, error, recorded === "ignored" ? "not_taken" : recorded);
   }
 
-  async #processAlone(job: Job, attempt: Attempt): Promise<Outcome> {
+  async #processAlone(job: Job, span: Span): Promise<Outcome> {
     const losses = this.#losses.get(job.key) ?? 0;
     this.#losses.delete(job.key);
     let taken: Transaction | undefined;
@@ -113,7 +113,7 @@ export class Processor {
       if (this.#cancellation) throw this.#cancellation;
       const decision = decisionOf(error);
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
-      attempt.fail(error);
+      span.fail(error);
       // If the take itself has failed, say after a lock timeout, no handler ran, and no attempt is used (W10).
       if (!taken || (!decision && isOutage(error))) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
       const { lost } = taken;
@@ -128,17 +128,17 @@ export class Processor {
   /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
   async #processBatch(jobs: Job[]): Promise<Outcome[]> {
     const start = performance.now();
-    const attempts = new Map<Job, Attempt>();
+    const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
       const areTaken = await this.#transact(async (transaction, [before]) => {
         const results = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
         const loans: Loan[] = [];
         for (const job of jobs.filter((_, index) => results[index])) {
-          const attempt = this.#newAttempt(job);
-          attempts.set((running = job), attempt);
+          const span = this.#newSpan(job);
+          spans.set((running = job), span);
           const began = performance.now();
-          loans.push(await attempt.run(() => this.#handle(transaction, job)));
+          loans.push(await span.run(() => this.#handle(transaction, job)));
           if (performance.now() - began >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
         }
         running = undefined;
@@ -148,11 +148,11 @@ export class Processor {
       this.size.afterBatch(performance.now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
-        (attempts.get(job) ?? this.#newAttempt(job)).end(outcome);
+        (spans.get(job) ?? this.#newSpan(job)).end(outcome);
         return outcome;
       });
     } catch (error) {
-      for (const attempt of attempts.values()) attempt.end("repeated");
+      for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
       this.size.afterFailedBatch(performance.now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
@@ -170,8 +170,8 @@ export class Processor {
     return transaction.run((shown) => work(transaction, shown), modes).finally(() => this.#open.delete(transaction));
   }
 
-  #newAttempt(job: Job): Attempt {
-    return new Attempt(this.#settings.name, job.message);
+  #newSpan(job: Job): Span {
+    return new Span(this.#settings.name, job.message);
   }
 
   #handle(transaction: Transaction, job: Job): Promise<Loan> {

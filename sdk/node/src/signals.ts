@@ -1,6 +1,7 @@
 // Node warns about an eleventh listener, so all consumers share one for each signal.
 
-import { log, type Logger } from "./log.js";
+import { log } from "./log.js";
+import type { Logger } from "./policy.js";
 
 const controllers = new Map<AbortController, Logger>();
 const actions = new WeakMap<AbortSignal, Set<() => void>>();

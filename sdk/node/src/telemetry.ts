@@ -2,7 +2,6 @@
 
 import type * as Api from "@opentelemetry/api";
 import { classOf } from "./errors.js";
-import type { Message } from "./message.js";
 
 const SCOPE = "sequential_inbox";
 const BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
@@ -40,14 +39,14 @@ export function outsideOfTraces<T>(work: () => T): T {
   return loaded ? loaded.context.with(loaded.ROOT_CONTEXT, work) : work();
 }
 
-/** One attempt at a message. Nothing of its content, and no error's text, leaves the process. */
-export class Attempt {
+/** The span and the metrics of one attempt at a message. Nothing of its content, and no error's text, leaves the process. */
+export class Span {
   readonly #start = performance.now();
   readonly #attributes: Record<string, string>;
   #span: Api.Span | undefined;
   #context: Api.Context | undefined;
 
-  constructor(consumer: string, { id, headers }: Message) {
+  constructor(consumer: string, { id, headers }: { id: string | null; headers?: object | null }) {
     this.#attributes = {
       "messaging.system": SCOPE,
       "messaging.operation.name": "process",

@@ -1,9 +1,9 @@
 import type { DatabaseError, Pool, PoolClient, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
 import { chainOf, sqlstateOf } from "./errors.js";
-import { log, type Logger } from "./log.js";
+import { log } from "./log.js";
 import { ownParsers } from "./parsers.js";
-import type { Policy } from "./policy.js";
+import type { Logger, Policy } from "./policy.js";
 import { after } from "./time.js";
 
 /** A connection is given up if it takes longer to answer a statement that waits for no handler (W28). */
