@@ -7,7 +7,7 @@ import { warn } from "./log.js";
 import type { Job } from "./message.js";
 import { MAX_MESSAGES, type Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
-import { runOf, spread } from "./runs.js";
+import { runOf, runsOf, spread } from "./runs.js";
 import { onAbort } from "./signals.js";
 import { after, Bell, waitAtMost } from "./time.js";
 import { DEADLINE_MS } from "./transaction.js";
@@ -18,6 +18,8 @@ const LONG_WAIT_MS = 1000;
 const FAILED_POLL_WAIT_MS = 1000;
 /** After this time, a worker gives back what it has not started, for other workers to take (W38). */
 const SHARE_MS = 1000;
+/** Without runs, one busy context would need a poll for each message, whereas many contexts share theirs (W19). */
+const MIN_PER_CONTEXT = 4;
 
 /** What the workers need from their consumer, whose subclass may override poll() and process(). */
 export interface Source {
@@ -108,8 +110,7 @@ export class Workers {
         continue;
       }
       // A wake-up during the poll counts, because the poll can miss a message that is put or released meanwhile.
-      if (this.#hadResult) this.#waitMs = 0;
-      else if (this.#waitMs > 0) await this.#woken.wait(this.#waitMs);
+      if (this.#waitMs > 0) await this.#woken.wait(this.#waitMs);
     }
   }
 
@@ -117,7 +118,9 @@ export class Workers {
   async #poll(): Promise<Job | undefined> {
     const [idle, size] = [this.#concurrency - this.#running.size, this.#processor.size.current];
     await this.#leases.giveBackOwed();
-    const jobs = await this.#source.poll(Math.min(idle * size, MAX_MESSAGES), size);
+    const jobs = await this.#source.poll(Math.min(idle * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
+    // A poll would have returned a second context if one were due, so the next one would be empty.
+    if (jobs.length > 0) this.#waitMs = runsOf(jobs).length > 1 ? 0 : Math.min(this.#waitMs, FIRST_WAIT_MS);
     this.#setHadResult(jobs.length > 0);
     const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
     if (suspect === undefined) {

@@ -169,6 +169,21 @@ test("work sees ten fast handlers, and then drains one context in batches", asyn
   assert.deepEqual(await ledger(), messages(1, 31).map((it) => String(it.id)));
 });
 
+test("without batches, work polls a run of one busy context, and not again until that has ended", async (t) => {
+  const single = new pg.Pool({ connectionString, max: 1 });
+  t.after(() => single.end());
+  const client = await single.connect();
+  client.release();
+  const queries = t.mock.method(client, "query");
+  const stop = new AbortController();
+  const consumer = new Consumer(single, "billing", async (_, { id }) => id === "20" && stop.abort());
+  for (const message of messages(1, 20, "hot")) await consumer.put(message);
+  const { setTimeout: set } = globalThis;
+  t.mock.method(globalThis, "setTimeout", (action: () => void, ms: number) => set(action, Math.max(ms, 60_000))); // no wait ends by itself
+  await consumer.work(4, stop.signal);
+  assert.equal(queries.mock.calls.filter((it) => JSON.stringify(it.arguments[0]).includes("inbox_poll")).length, 5);
+});
+
 test("work runs the bad message of a slow batch by itself, instead of giving it back for another batch", async () => {
   const consumer = billing(faultAt(20, () => assert.fail(`at ${(now += 2000)}`)), { batchSize: 6 });
   for (const message of messages(1, 25, "hot")) await consumer.put(message); // 20 begins a batch of 6

@@ -38,20 +38,26 @@ pub fn a_slow_handler_holds_up_only_its_context(run: &mut Run) {
 
 /// Holds all handlers, and checks how many messages are leased when so many handlers have started.
 fn expect_leases(run: &mut Run, messages: &[Message], handlers: usize) {
+    let earlier_takes = count_in_server_log(run, "inbox_take");
     hang(run, messages);
     store(run, messages, 0);
     until_waiting(run, HANDLERS, handlers);
     let leased: i64 = run.value("SELECT count(leased_until) FROM inbox.inbox_messages");
     assert!(
-        usize::try_from(leased).unwrap() <= handlers,
-        "{leased} messages are leased, but only {handlers} can run"
+        usize::try_from(leased).unwrap() <= CONCURRENCY,
+        "{leased} messages are leased, but only {CONCURRENCY} workers were idle"
     );
     let others: i64 = run.value(
         "SELECT count(*) FROM inbox.sequenced_message WHERE leased_until <= clock_timestamp() + '5 s'",
     );
     assert!(
-        usize::try_from(others) == Ok(handlers),
+        (handlers..=CONCURRENCY).contains(&usize::try_from(others).unwrap()),
         "{handlers} handlers run, but {others} messages have a committed lease of the policy's 5 seconds"
+    );
+    let takes = count_in_server_log(run, "inbox_take") - earlier_takes;
+    assert!(
+        takes <= handlers,
+        "the workers have started {takes} messages of {handlers} contexts at once"
     );
     unlock(run, HANDLERS);
     expect(run, messages);
@@ -62,7 +68,7 @@ pub fn polls_only_for_idle_workers(run: &mut Run) {
     expect_leases(run, &messages.concat(), CONCURRENCY);
 }
 
-pub fn polls_one_message_of_a_context(run: &mut Run) {
+pub fn starts_one_message_of_a_context(run: &mut Run) {
     expect_leases(run, &steps(CONSUMER, "line"), 1);
 }
 
@@ -74,7 +80,7 @@ fn work_with_rare_polls(example: Example, edition: Edition) -> Run {
     run
 }
 
-/// Each message of a context needs a poll of its own.
+/// The messages of a context need several polls.
 pub fn polls_again_after_a_result(example: Example, edition: Edition) {
     let run = &mut work_with_rare_polls(example, edition);
     let is_prompt = (0..ROUNDS).any(|round| {

@@ -121,7 +121,7 @@ const CASES: &[Case] = cases! {
     18: Work(work::a_crash_can_use_the_last_attempt);
     19: Work(polls::a_slow_handler_holds_up_only_its_context);
     19: Work(polls::polls_only_for_idle_workers);
-    19: Work(polls::polls_one_message_of_a_context);
+    19: Work(polls::starts_one_message_of_a_context);
     19: Own(polls::polls_again_after_a_result);
     19: Work(polls::idle_workers_poll_every_second);
     19: Quick(catching_up::polls_again_soon_after_an_empty_poll);
