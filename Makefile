@@ -16,7 +16,7 @@ SHELL := bash
 with_postgres := . scripts/lib/common.sh && load_setup &&
 
 .DEFAULT_GOAL := help
-.PHONY: help setup private-install install uninstall all demo console quick check test test-all test-python test-node test-spring test-console
+.PHONY: help setup private-install install uninstall all demo console quick check test test-more test-all test-python test-node test-spring test-console
 .PHONY: test-services test-tools fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
 .PHONY: release check-release package check-package dist check-dist check-publish sbom deny
@@ -59,10 +59,13 @@ test-tools: ## test with migration tools, PgBouncer, exporters, older programs a
 test-python test-node test-spring test-console test-services test-tools: setup
 	@scripts/test.sh $(@:test-%=%)
 
-test: setup ## run all of these tests
-	@scripts/test.sh
+test: setup ## test each implementation once; run it before a pull request
+	@scripts/test.sh first
 
-test-all: ## run every test with each Postgres (MAJORS="15 17")
+test-more: setup ## run all other tests: brokers, browser, tools, more drivers and old releases
+	@scripts/test.sh second
+
+test-all: ## run both, in both editions, with each Postgres (MAJORS="15 17")
 	@scripts/test-all.sh
 
 fuzzer = cargo run --quiet --package inbox-fuzz -- --seconds $$(($(or $(MINUTES),1) * 60)) $(SEED:%=--seed=%)

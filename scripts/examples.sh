@@ -6,14 +6,8 @@
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
-# shellcheck source=scripts/lib/examples.sh
-. scripts/lib/examples.sh
 load_setup
 
-PATH=$PATH:/usr/sbin
-need nats-server pgbouncer
-scripts/sdk/python.sh build
-scripts/sdk/node.sh build
-scripts/sdk/spring.sh build >/dev/null
-build_java
+scripts/setup/examples.sh
+export EXAMPLES_BUILD=$target/examples
 RUST_TEST_THREADS=$conformance_threads exec cargo test "${other_crates[@]}" --test conformance -- "$@"

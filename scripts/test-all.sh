@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs `make test` with each Postgres in pgrx.toml, or only with MAJORS="16 18". Prints a line for each, and keeps the
-# complete output in target/test-all/.
+# Runs all tests, with their repeats, on each Postgres in pgrx.toml, or only on MAJORS="16 18". Prints a line for each,
+# and keeps the complete output in target/test-all/.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
@@ -13,10 +13,10 @@ failed=0
 summary=()
 for major in ${MAJORS:-$majors}; do
     log=$logs/pg$major.log
-    heading "Postgres $major: make test PG=$major, see $log"
+    heading "Postgres $major: see $log"
     started=$SECONDS
     verdict=passed
-    if ! make --no-print-directory test PG="$major" >"$log" 2>&1 </dev/null; then
+    if ! (export PG=$major && scripts/setup/postgres.sh && scripts/test.sh all) &>"$log"; then
         verdict=FAILED
         failed=1
     fi

@@ -1,37 +1,58 @@
 #!/usr/bin/env bash
-# Runs checks and tests against the Postgres that `make setup` found, with the release library.
+# Runs checks and tests against the private Postgres of `make setup`, with the release library.
 #
-#     scripts/test.sh          everything
-#     scripts/test.sh PART     quick, inbox, python, node, spring, console, services or tools
+#     scripts/test.sh first     each implementation once: `make test`
+#     scripts/test.sh second    all other tests, without repeats: `make test-more`
+#     scripts/test.sh all       both tiers, with the repeats in the other edition: `make test-all`
+#     scripts/test.sh PART      quick, inbox, python, node, spring, console, services or tools, with their repeats
 #
-# Each part installs what it needs. The script goes on after a failure, and its last line counts all tests.
+# Each installs what it needs. The script goes on after a failure, and its last line counts all tests.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
+. scripts/lib/packages.sh
 # shellcheck source=scripts/lib/report.sh
 . scripts/lib/report.sh
+# shellcheck source=scripts/lib/tiers.sh
+. scripts/lib/tiers.sh
 
 # A new crate or test runs in the part `inbox` unless one of these lists names it.
 console_crates=(sequential-inbox-console)
 service_crates=(kafka-consumer rabbitmq-consumer inbox-chaos sequential-inbox-bench)
-tool_tests=(install::tools:: through_pgbouncer)
 
-# Cargo runs one test program after the other. These two groups take longest, so they run beside the other crates.
-suite_crate=sequential-inbox-tests
-waiting_crates='kafka-consumer|rabbitmq-consumer|inbox-chaos'
+# Cargo runs one test program after the other. These wait often, so they run beside the other crates.
+waiting_tests='^(kafka-consumer|rabbitmq-consumer|inbox-chaos)/'
 
 # `make quick` leaves out these SQL tests, which take as long as all others together.
 slow_sql_tests=(packing plans)
 
-# The modules of tests/suite that are about the rules for messages, and not about their cost.
-rule_tests=(faults:: order:: streams:: stored::collations:: stored::ended:: stored::loss:: stored::retried::)
-
 # A test of the conformance suite runs in the part `services` unless one of these lists names it.
-inbox_cases=(rust_or_yours:: rules::)
-python_cases=(psycopg:: asyncio:: django:: sqlalchemy:: sqlalchemy_sync:: a_psycopg_worker)
-node_cases=(typescript)
-spring_cases=(spring)
+declare -A cases=(
+    [inbox]='(rust_[a-z_]+|rules)::'
+    [python]='(psycopg|asyncio|django|sqlalchemy|sqlalchemy_sync)::|services::a_psycopg_worker'
+    [node]='typescript::|services::a_typescript_worker'
+    [spring]='spring(_transactions)?::'
+)
+
+# What each part needs of the system. It is installed in one go, before the steps, so that a user is asked only once.
+declare -A tools=(
+    [python]='venv git'
+    [node]=npm
+    [spring]='javac mvn'
+    [lints]='shellcheck javac jdbc npm'
+    [console]='nginx openssl curl chromium npm'
+    [services]='pgbouncer rabbitmq nats-server venv npm javac jdbc mvn'
+    [tools]='pgbouncer promtool prometheus-postgres-exporter curl venv npm'
+)
+
+need_for() {
+    local part names=()
+    for part; do
+        read -ra names <<<"${names[*]} ${tools[$part]}"
+    done
+    need "${names[@]}"
+}
 
 # Later commands select the same crates, because another selection would have other features, and be compiled again.
 select_crates() {
@@ -39,40 +60,51 @@ select_crates() {
     other_crates=("$@" --all-features)
 }
 
-# prepare CARGO_OPTION…: installs the extension, compiles these crates, and waits for all else that is being prepared.
+select_inbox_crates() {
+    local excluded=("$extension" "${console_crates[@]}" "${service_crates[@]}")
+    select_crates --workspace "${excluded[@]/#/--exclude=}"
+}
+
+compile() { cargo test "${other_crates[@]}" --no-run "$@" && build_programs throwaway-cluster; }
+
+# prepare [CARGO_OPTION…]: installs the extension, compiles the tests, and waits for all else that is being prepared.
 prepare() {
-    select_crates "$@"
-    in_background installation run "installation" scripts/install-extension.sh release
-    run "compiling the tests" cargo test "${other_crates[@]}" --no-run
+    in_background installation run "building the extension" scripts/install-extension.sh release
+    run "compiling the tests" compile "$@"
     export PROGRAMS_BUILT=yes
     wait_for_background --except pgrx
 }
 
-prepare_inbox_crates() {
-    local excluded=("$extension" "${console_crates[@]}" "${service_crates[@]}")
-    prepare --workspace "${excluded[@]/#/--exclude=}"
-}
-
-# rust_tests NAME PATTERN OPTION…: runs the tests of the crates whose names match.
+# rust_tests ONLY EXCEPT CARGO_OPTION…: see select-tests.sh.
 rust_tests() {
-    suite "$1" cargo test "${other_crates[@]}" --no-fail-fast \
-        --config="target.'cfg(unix)'.runner = ['$root/scripts/lib/test-if-crate.sh', '$2']" "${@:3}"
+    ONLY_TESTS=$1 EXCEPT_TESTS=$2 cargo test "${other_crates[@]}" --no-fail-fast \
+        --config="target.'cfg(unix)'.runner = ['$root/scripts/lib/select-tests.sh']" "${@:3}"
 }
 
+doctests() { suite "Rust documentation" cargo test "${other_crates[@]}" --no-fail-fast --doc; }
+
+# conformance_tests ONLY [EXCEPT…]: a tier leaves out the repeats.
 conformance_tests() {
+    local except=("${@:2}") drivers
+    if ! in_tier repeats; then
+        mapfile -t drivers < <(cargo test --quiet "${other_crates[@]}" --test=conformance -- --list |
+            sed -En 's/::[a-z_]+::with_the_extension: test$//p' | sort -u)
+        except+=("$(repeated_cases "${drivers[@]}")")
+    fi
     EXAMPLES_BUILD=$target/examples RUST_TEST_THREADS=$conformance_threads \
-        cargo test "${other_crates[@]}" --test conformance -- "$@"
+        rust_tests "$1" "$(any_of '^$' "${except[@]}")" --test=conformance
 }
 
-conformance() { suite "conformance" conformance_tests --skip=needs_cpu:: "$@"; }
+# conformance NAME ONLY [EXCEPT…]
+conformance() { suite "$1" conformance_tests "${@:2}" "$idle_cases"; }
 
-# A consumer only catches up, and its batches only grow, if the machine has time to spare. So these run by themselves.
+# conformance_at_the_end PATTERN: the cases that need an idle machine.
 conformance_at_the_end() {
     wait_for_background
-    suite "recovery and batch sizes" conformance_tests "${@/#/needs_cpu::}"
+    suite "recovery and batch sizes" conformance_tests "$idle_cases($1)"
 }
 
-# It compiles for about ten minutes of CPU time, so it starts first, and no other step waits for it.
+# It compiles for some minutes, so it starts first, and no other step waits for it.
 check_with_pgrx() {
     run "compiling for cargo pgrx test" scripts/check/pgrx.sh build
     if scripts/check/pgrx.sh has-copy; then suite "cargo pgrx test" scripts/check/pgrx.sh test; fi
@@ -89,7 +121,7 @@ check_quickly() {
     select_crates --package={"$suite_crate",inbox-fuzz,throwaway-cluster}
     run "compiling the programs" build_programs throwaway-cluster inbox-fuzz
     export PROGRAMS_BUILT=yes
-    in_background rules rust_tests "Rust tests of the rules" "$suite_crate" --test suite -- "${rule_tests[@]}"
+    in_background rules suite "Rust tests of the rules" rust_tests "$rule_tests" '' --test=suite
     suite "SQL tests of inbox.sql" scripts/regress.sh regress "${slow_sql_tests[@]/#/--skip=}"
     suite "isolation tests of inbox.sql" scripts/regress.sh isolation
     run "fuzzer" "$target/debug/inbox-fuzz" --seconds=5 --install="$INBOX_SQL"
@@ -97,16 +129,18 @@ check_quickly() {
 
 check_sql() {
     run "format" scripts/lint.sh format
+    run "make inbox.sql has nothing to do" diff <(scripts/assemble.sh sql/standalone/installer.sql) client/inbox.sql
+    run "released scripts and symbols" scripts/check/released.sh
     suite "SQL tests" scripts/regress.sh regress
     suite "isolation tests" scripts/regress.sh isolation
     INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
-    check_general_path
-    run "make inbox.sql has nothing to do" diff <(scripts/assemble.sh sql/standalone/installer.sql) client/inbox.sql
-    run "released scripts and symbols" scripts/check/released.sh
+}
+
+check_docs() {
     run "SQL in the documentation" scripts/check/docs-sql.sh
     run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
-    INBOX_SQL=client/inbox.sql run "the same with inbox.sql" \
+    INBOX_SQL=client/inbox.sql run "SQL in the documentation, with inbox.sql" \
         scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,recipes}.md
     run "reference and metrics" scripts/check/docs-reference.sh
     run "links" scripts/check/docs-links.sh
@@ -118,7 +152,7 @@ check_general_path() {
     cat client/inbox.sql tests/support/general_path.sql >"$general"
     INBOX_SQL=$general suite "SQL tests of the general path" scripts/regress.sh regress
     INBOX_SQL=$general suite "isolation tests of the general path" scripts/regress.sh isolation
-    GENERAL_PATH=1 rust_tests "Rust tests of the general path" "$suite_crate" --test suite -- "${rule_tests[@]}"
+    GENERAL_PATH=1 suite "Rust tests of the general path" rust_tests "$rule_tests" '' --test=suite
 }
 
 # prepare_package NAME: one of sdk/. Its lints install tools that its tests should not see half installed.
@@ -147,75 +181,107 @@ check_with_tools() {
     fi
 }
 
-set_up_brokers() { run "PgBouncer and RabbitMQ" scripts/setup/brokers.sh; }
-set_up_browser() { run "Chromium and nginx" scripts/setup/browser.sh; }
-set_up_kafka() { run "Kafka" scripts/setup/kafka.sh; }
-set_up_migration_tools() { run "migration tools" scripts/setup/migration-tools.sh; }
+set_up_browser() { run "installing axe-core" scripts/setup/browser.sh; }
+set_up_examples() { run "building the examples" scripts/setup/examples.sh; }
+set_up_kafka() { run "installing Kafka" scripts/setup/kafka.sh; }
+set_up_migration_tools() { run "installing the migration tools" scripts/setup/migration-tools.sh; }
+
+first_tier() {
+    need_for python node spring lints
+    # Steps that share a folder run in turn: Python's environment, oxlint, and Maven's repository.
+    in_background python prepare_package python
+    in_background node prepare_package node --then lint_scripts
+    in_background spring prepare_package spring
+    prepare "${first_programs[@]}"
+
+    # Many tests wait often, so three groups run at once. More would slow each test down, towards its timeouts.
+    in_background sql check_sql --then check_docs --then doctests
+    in_background rust suite "Rust tests: rules, promises, client, fuzzer" \
+        rust_tests "$first_tests" "$never_first" "${first_programs[@]}"
+    conformance "conformance of the four clients" "$first_cases"
+    in_background spring test_packages spring
+    test_packages python node
+    wait_for_background
+}
+
+second_tier() {
+    in_background pgrx check_with_pgrx
+    need_for python node spring console services tools
+    in_background setup set_up_examples --then set_up_migration_tools --then set_up_kafka --then set_up_browser
+    prepare
+
+    in_background sql check_general_path --then check_with_tools
+    in_background packages test_packages spring python node
+    in_background services suite "Rust tests of the services" rust_tests "$waiting_tests" '' --tests
+    # What `first_tests` names is left out, except what `never_first` takes back.
+    suite "Rust tests with tools and older releases" rust_tests "$never_first" "$waiting_tests" --tests
+    suite "other Rust tests" rust_tests . "$(any_of "$first_tests" "$never_first" "$waiting_tests")" --tests
+
+    # The clients have leases of seconds, so fewer steps run beside their tests.
+    wait_for_background --except packages
+    conformance "conformance of the other drivers" . "$first_cases"
+    conformance_at_the_end .
+    check_with_pgrx_at_the_end
+}
 
 # Clippy compiles the crates, and a lint makes them fail. `cargo clippy` would compile all dependencies a second time.
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 
-case ${1:-all} in
+parts='first second all quick inbox python node spring console services tools'
+[[ $# = 1 && " $parts " == *" $1 "* ]] || fail "expected one of: $parts"
+begin_report "$1"
+unset TIERS
+case $1 in
+first) TIERS=1 first_tier ;;
+second) TIERS=2 second_tier ;;
+all)
+    TIERS='1 repeats' first_tier
+    TIERS='2 repeats' second_tier
+    ;;
 quick) check_quickly ;;
 inbox)
-    prepare_inbox_crates
-    in_background sql check_sql
-    in_background clients conformance "${inbox_cases[@]}" \
-        --then rust_tests "other Rust tests" "!($suite_crate)" -- "${tool_tests[@]/#/--skip=}"
-    rust_tests "Rust tests of the inbox" "$suite_crate" --tests -- "${tool_tests[@]/#/--skip=}"
-    conformance_at_the_end "${inbox_cases[@]}"
+    select_inbox_crates
+    prepare
+    in_background sql check_sql --then check_general_path --then check_docs
+    in_background clients conformance "conformance" "$in_conformance(${cases[inbox]})" --then doctests \
+        --then suite "other Rust tests" rust_tests . "$(any_of "$in_suite" "$tool_tests")" --tests
+    suite "Rust tests of the inbox" rust_tests "$in_suite" "$tool_tests" --tests
+    conformance_at_the_end "${cases[inbox]}"
     ;;
 python | node | spring)
+    need_for "$1"
+    select_crates --package=inbox-conformance --package=throwaway-cluster
     in_background package prepare_package "$1"
-    prepare --package=inbox-conformance --package=throwaway-cluster
+    prepare
     in_background package test_packages "$1"
-    cases="$1_cases[@]"
-    conformance "${!cases}"
-    conformance_at_the_end "${!cases}"
+    conformance "conformance" "$in_conformance(${cases[$1]})"
+    conformance_at_the_end "${cases[$1]}"
     ;;
 console)
+    need_for console
+    select_crates "${console_crates[@]/#/--package=}" --package=throwaway-cluster
     in_background setup set_up_browser
-    prepare "${console_crates[@]/#/--package=}"
-    rust_tests "Rust tests" '*'
+    prepare
+    suite "Rust tests" rust_tests "^$(any_of "${console_crates[@]}")/" '' --tests
     ;;
 services)
-    in_background setup set_up_brokers
-    prepare "${service_crates[@]/#/--package=}" --package=inbox-conformance
-    rust_tests "Rust tests" '*'
-    others=("${inbox_cases[@]}" "${python_cases[@]}" "${node_cases[@]}" "${spring_cases[@]}")
-    suite "conformance" scripts/examples.sh "${others[@]/#/--skip=}"
+    need_for services
+    select_crates "${service_crates[@]/#/--package=}" --package=inbox-conformance --package=throwaway-cluster
+    in_background setup set_up_examples
+    prepare
+    suite "Rust tests" rust_tests "^$(any_of "${service_crates[@]}")/" '' --tests
+    conformance "conformance" . "$in_conformance$(any_of "${cases[@]}")"
     ;;
 tools)
     in_background pgrx check_with_pgrx
-    in_background setup set_up_brokers --then lint_scripts
-    prepare_inbox_crates
-    rust_tests "Rust tests" '*' -- "${tool_tests[@]}"
+    need_for tools lints
+    select_inbox_crates
+    in_background lints lint_scripts
+    prepare
+    suite "Rust tests" rust_tests "$tool_tests" '' --tests
     check_with_tools
     check_with_pgrx_at_the_end
     ;;
-all)
-    # Steps that share a folder run in turn: Python's environment, oxlint, and Maven's repository.
-    in_background pgrx check_with_pgrx
-    in_background setup set_up_brokers --then set_up_browser
-    in_background python prepare_package python --then set_up_migration_tools
-    in_background node prepare_package node --then lint_scripts
-    in_background spring prepare_package spring --then set_up_kafka
-    prepare --workspace --exclude="$extension"
-
-    # Many tests wait often, so four groups run at once. More would slow each test down, towards its timeouts.
-    in_background sql check_sql --then check_with_tools
-    in_background packages test_packages spring python node
-    in_background services rust_tests "Rust tests of the services" "@($waiting_crates)" --tests \
-        --then rust_tests "other Rust tests" "!($suite_crate|$waiting_crates)"
-    rust_tests "Rust tests of the inbox" "$suite_crate" --tests
-
-    # The clients have leases of seconds, and their tests keep two cores busy by themselves.
-    wait_for_background --except packages
-    suite "conformance" scripts/examples.sh --skip=needs_cpu::
-    conformance_at_the_end ''
-    check_with_pgrx_at_the_end
-    ;;
-*) fail "expected quick, inbox, python, node, spring, console, services or tools, not '$1'" ;;
 esac
 wait_for_background
 summarize

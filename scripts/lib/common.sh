@@ -72,7 +72,8 @@ export PGRX_HOME=$target/pgrx/$feature
 # extension only.
 export CARGO_PGRX_DISABLE_GC_SECTIONS_WORKAROUND=1
 
-PATH=$target/tools/bin:$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
+# Debian has some servers in /usr/sbin, which only root has in its PATH.
+PATH=$target/tools/bin:$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:/usr/sbin
 export PATH
 
 am_root() { [ "$(id -u)" = 0 ]; }
@@ -119,6 +120,10 @@ load_setup() {
 # build_programs NAME…: compiles these Rust programs into target/debug. scripts/test.sh has done so for its scripts, which
 # would otherwise wait for cargo's lock while it compiles something else.
 build_programs() { [ "${PROGRAMS_BUILT:-no}" = yes ] || cargo build --quiet "${other_crates[@]}" "${@/#/--bin=}"; }
+
+# in_tier 1|2|repeats: whether the tests of `make test`, those of `make test-more`, or their repeats in the other edition
+# are wanted. scripts/test.sh says so in TIERS. Without it, all are.
+in_tier() { [[ " ${TIERS:-$1} " == *" $1 "* ]]; }
 
 # on_database DATABASE OPTION…: runs psql, which ends at the first error.
 on_database() {

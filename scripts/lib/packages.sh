@@ -10,7 +10,7 @@ packages=$target/package
 
 # packages_for NAME: prints the Debian packages of this tool, if it is missing. Most are named like their command.
 packages_for() {
-    local PATH=$PATH:/usr/sbin jars=/usr/share/java
+    local jars=/usr/share/java
     case $1 in
     cc) have cc || say gcc libc6-dev ;;
     chromium) have chromedriver || say chromium chromium-driver ;;

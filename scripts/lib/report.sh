@@ -2,9 +2,13 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
-logs=$target/test/$feature
-rm -rf "$logs"
-mkdir -p "$logs"
+# begin_report NAME: empties the folder for the output of the steps.
+begin_report() {
+    logs=$target/test/$feature/$1
+    rm -rf "$logs"
+    mkdir -p "$logs"
+    say "Postgres $PG; the output of each step is in $logs"
+}
 
 # excerpt LOG: its first panics, which a backtrace would push out of sight, and its end.
 excerpt() {
@@ -12,23 +16,29 @@ excerpt() {
     tail -n 20 "$1"
 }
 
-# run NAME COMMAND…: runs a check or a suite, and counts the tests that it reports.
+# run NAME COMMAND…: runs a check or a suite, and counts the tests that it reports. Prints a line when it ends, and its
+# output only if it fails.
 run() {
-    local name=$1 log=$logs/${1//[ \/]/-}.log status=0 ok bad
+    local name=$1 log=$logs/${1//[ \/]/-}.log status=0 start=$SECONDS verdict=ok ok bad
     shift
-    heading "$name"
-    local start=$SECONDS
-    "$@" 2>&1 | tee "$log" || status=$?
+    ("$@") &>"$log" || status=$?
     read -r ok bad < <(awk -f "$root/scripts/lib/count-tests.awk" "$log")
     [ "$status" = 0 ] || [ "$bad" != 0 ] || bad=1
     if [ "${must_test:-no}" = yes ] && [ $((ok + bad)) = 0 ]; then
-        say "no test has run" | tee -a "$log"
+        say "no test has run" >>"$log"
         bad=1
     fi
-    say "$ok $bad" >>"$logs/counts"
-    [ "$bad" = 0 ] || { say "FAILED: $name" && excerpt "$log" | sed 's/^/    /'; } >>"$logs/problems"
-    say "$name: $((SECONDS - start)) s"
-    printf '%5d to %5d s  %s\n' "$start" "$SECONDS" "$name" >>"$logs/times"
+    {
+        flock 9
+        say "$ok $bad" >>"$logs/counts"
+        if [ "$bad" != 0 ]; then
+            verdict=FAILED
+            { say "FAILED: $name" && excerpt "$log" | sed 's/^/    /'; } >>"$logs/problems"
+            heading "$name" && cat "$log"
+        fi
+        printf '%-6s %s (%d s)\n' "$verdict" "$name" $((SECONDS - start))
+        printf '%5d s, from %4d to %4d  %s\n' $((SECONDS - start)) "$start" "$SECONDS" "$name" >>"$logs/times"
+    } 9>"$logs/lock"
 }
 
 # suite NAME COMMAND…: the same, but it must run a test.
@@ -40,9 +50,9 @@ trap 'kill 0' INT
 # The process id of each NAME.
 declare -A background=()
 
-# in_background NAME COMMAND… [--then COMMAND…]…: runs them in turn, and keeps their output until `wait_for_background`.
+# in_background NAME COMMAND… [--then COMMAND…]…: runs them in turn.
 in_background() {
-    in_turn "${@:2}" &>"$logs/$1.txt" &
+    in_turn "${@:2}" &
     background[$1]=$!
 }
 
@@ -66,16 +76,15 @@ wait_for_background() {
         status=0
         wait "${background[$name]}" || status=$?
         unset "background[$name]"
-        cat "$logs/$name.txt"
         [ "$status" = 0 ] || run "the remaining steps of $name" false
     done
 }
 
-# Prints when each step ran and the failures again, and counts all tests. Fails if one of them has.
+# Prints the time of each step and the failures again, and counts all tests. Fails if one of them has.
 summarize() {
     local passed failed
     heading "Postgres $PG, after $SECONDS s"
-    sort --numeric-sort "$logs/times"
+    cat "$logs/times"
     cat "$logs/problems" 2>/dev/null || true
     grep -hs '^skipped: ' "$logs"/*.log | sort -u || true
     read -r passed failed < <(awk '{ ok += $1; bad += $2 } END { print ok, bad }' "$logs/counts")

@@ -22,7 +22,6 @@ for file in "$package" "$console"; do
 done
 
 grep -qx ID=debian /etc/os-release || fail "a Debian package is tested on Debian"
-PATH=$PATH:/usr/sbin
 
 am_root || sudo_works || fail "this needs root, or a sudo that asks no password"
 need lintian debootstrap

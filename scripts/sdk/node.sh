@@ -63,6 +63,7 @@ test_package() {
     files=("${files[@]##*/}")
     export DATABASE_URL=postgres:///postgres
     EDITION=inbox.sql timeout 900 npm test --prefix sdk/node -- --test-reporter=spec
+    in_tier repeats || return 0
     EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec "${files[@]/%.ts/.js}"
 }
 
@@ -82,8 +83,8 @@ package)
 test)
     # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
-    test_manual
-    test_package
+    ! in_tier 1 || test_package
+    ! in_tier 2 || test_manual
     ;;
 *) fail "expected build, lint, package or test, not '${1:-}'" ;;
 esac

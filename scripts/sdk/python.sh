@@ -89,15 +89,21 @@ run_released_program() (
     say "ok $1, $2"
 )
 
-test_package() {
-    folder=$(mktemp -d)
-    trap 'rm -rf "$folder"' EXIT
+install_wheel() {
     package "$folder"
     make_venv "$folder/venv"
     # It gets the newest Django and SQLAlchemy that run on this Python. Constraints cannot have extras.
     pip_install "$folder/venv" --no-compile --constraint <(sed '/^Django\|^SQLAlchemy/d; s/\[.*\]//' "$requirements") \
         "$pytest" "$opentelemetry" "${tracers[@]}" psycopg2-binary==2.9.13 \
         "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
+}
+
+test_package() {
+    run_pytest sdk/python/tests --edition=inbox.sql
+    ! in_tier repeats || run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
+}
+
+test_installation() {
     for file in client/inbox.sql LICENSE-APACHE LICENSE-MIT sdk/python/sequential_inbox/py.typed; do
         cmp "$file" "$folder"/venv/lib/*/site-packages/sequential_inbox/"${file##*/}"
     done
@@ -109,17 +115,17 @@ test_package() {
     git -C "$folder/repository" add .
     git -C "$folder/repository" -c user.name=test -c user.email=test@localhost commit --quiet --no-gpg-sign --message=test
     same_as_wheel git-url "git+file://$folder/repository#subdirectory=sdk/python"
+}
 
-    export PYTHONPYCACHEPREFIX=$folder/bytecode
-    unset PYTHONDONTWRITEBYTECODE
+test_programs() {
     run_page_program docs/python.md "$folder/venv/bin/python" -c "$(page_code docs/python.md python)"
     for program in "${released_programs[@]}"; do
         run_released_program "$program" extension
         run_released_program "$program" inbox.sql
     done
-    run_pytest sdk/python/tests --edition=inbox.sql
-    run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
+}
 
+test_other_libraries() {
     # The package uses private parts of both. Django has had a pool since 5.1.
     mapfile -t oldest < <(grep -oP '"\K(Django|SQLAlchemy\S*?)>=[0-9.]+' sdk/python/pyproject.toml | sed 's/>=/==/')
     pip_install "$folder/venv" --no-compile "${oldest[@]}"
@@ -137,7 +143,17 @@ package) package "$(cd "$caller" && realpath -m -- "${2:?expected a folder}")" ;
 test)
     # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
-    test_package
+    folder=$(mktemp -d)
+    trap 'rm -rf "$folder"' EXIT
+    install_wheel
+    ! in_tier 2 || test_installation
+    export PYTHONPYCACHEPREFIX=$folder/bytecode
+    unset PYTHONDONTWRITEBYTECODE
+    ! in_tier 1 || test_package
+    if in_tier 2; then
+        test_programs
+        test_other_libraries
+    fi
     ;;
 *) fail "expected build, lint, package or test, not '${1:-}'" ;;
 esac

@@ -65,12 +65,8 @@ install_like_a_user() {
     maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$tested" >&2
 }
 
-# The first run is a maintainer's `mvn test`, on Spring Boot 3.5. The others have the installed jar. The last has no
-# optional library, like the manual's program on Spring Boot 4.
-run_junit() {
-    (cd "$root" && cp --recursive --parents sdk/spring/{pom.xml,src,test/pom.xml,LICENSE-*} client/inbox.sql "$folder")
-    export DATABASE_URL=postgres://$PGUSER@$host:$PGPORT/postgres
-    maven_test --file sdk/spring
+# These runs have the installed jar. The last has no optional library, like the manual's program on Spring Boot 4.
+run_junit_on_the_jar() {
     maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
     maven_test --file sdk/spring/test -Dboot=3.5.16
 }
@@ -137,9 +133,15 @@ run_tests() {
     database=sdk_spring_$$
     trap 'rm -rf "$folder"; drop_database' EXIT
     cd "$folder"
+    (cd "$root" && cp --recursive --parents sdk/spring/{pom.xml,src,test/pom.xml,LICENSE-*} client/inbox.sql "$folder")
+    local url=postgres://$PGUSER@$host:$PGPORT/postgres
+    # A maintainer's `mvn test`, on Spring Boot 3.5.
+    ! in_tier 1 || DATABASE_URL=$url maven_test --file sdk/spring
+    in_tier 2 || return 0
     install_like_a_user
     follow_the_manual
-    run_junit
+    export DATABASE_URL=$url
+    run_junit_on_the_jar
     reset_with_flyway
     compile_older_programs
     for version in "${versions[@]}"; do

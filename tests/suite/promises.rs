@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use inbox_test_support::{
-    Database,
+    Database, from_each_release,
     inbox::Session,
-    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL},
+    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL, Releases},
 };
 
 /// All settings of released versions, with their types. `notify` was a bool: it still accepts the same values, and can be
@@ -64,12 +64,16 @@ fn broken(old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {
     missing.cloned().collect()
 }
 
-#[test]
-fn g13_nothing_of_a_released_version_is_gone() {
+from_each_release!(
+    g13_nothing_of_a_released_version_is_gone,
+    g13_nothing_of_a_released_inbox_sql_is_gone
+);
+
+fn g13_nothing_of_a_released_version_is_gone(releases: Releases) {
     let (_new, mut session) = install("CREATE EXTENSION sequential_inbox");
     let new = promises(&mut session);
     let mut missing = Vec::new();
-    for version in RELEASED {
+    for version in releases.of(RELEASED) {
         let create = format!("CREATE EXTENSION sequential_inbox VERSION '{version}'");
         let (_old, mut session) = install(&create);
         let old = promises(&mut session);
@@ -79,11 +83,10 @@ fn g13_nothing_of_a_released_version_is_gone() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-#[test]
-fn g13_nothing_of_a_released_inbox_sql_is_gone() {
+fn g13_nothing_of_a_released_inbox_sql_is_gone(releases: Releases) {
     let (_new, mut session) = install(INBOX_SQL);
     let new = promises(&mut session);
-    for released in RELEASED_INBOX_SQL {
+    for released in releases.of(RELEASED_INBOX_SQL) {
         let (_old, mut session) = install(released);
         let broken = broken(&promises(&mut session), &new);
         assert!(broken.is_empty(), "{broken:#?}");

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use inbox_test_support::{
     Database,
     filled::{CONSUMER_ROLE, contents, fill, goes_on},
+    from_each_release,
     inbox::{Session, server_error},
-    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL, grant},
+    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL, Releases, grant},
     retention::{claim, try_claim},
 };
 
@@ -60,12 +61,18 @@ fn with_version(version: &str) -> Database {
     database
 }
 
-#[test]
-fn g13_an_upgraded_extension_equals_a_new_one() {
+from_each_release!(
+    g13_an_upgraded_extension_equals_a_new_one,
+    g13_g14_an_upgrade_keeps_every_message,
+    g13_views_of_users_survive_an_upgrade,
+    g13_a_released_inbox_sql_keeps_every_message
+);
+
+fn g13_an_upgraded_extension_equals_a_new_one(releases: Releases) {
     let version = env!("CARGO_PKG_VERSION");
     let new = catalog(&mut Session::new(&with_version(version)));
     assert!(new.contains(&format!("version {version} {version} {version}")));
-    for released in RELEASED {
+    for released in releases.of(RELEASED) {
         let database = with_version(released);
         database.execute("ALTER EXTENSION sequential_inbox UPDATE");
         let upgraded = catalog(&mut Session::new(&database));
@@ -74,9 +81,8 @@ fn g13_an_upgraded_extension_equals_a_new_one() {
     }
 }
 
-#[test]
-fn g13_g14_an_upgrade_keeps_every_message() {
-    for released in RELEASED {
+fn g13_g14_an_upgrade_keeps_every_message(releases: Releases) {
+    for released in releases.of(RELEASED) {
         let database = with_version(released);
         match released {
             "0.1.0" | "0.2.0" => database.execute(include_str!("upgrade/filled.sql")),
@@ -109,9 +115,8 @@ fn g13_g14_an_upgrade_keeps_every_message() {
 }
 
 /// Postgres refuses to drop what a view reads.
-#[test]
-fn g13_views_of_users_survive_an_upgrade() {
-    for released in RELEASED {
+fn g13_views_of_users_survive_an_upgrade(releases: Releases) {
+    for released in releases.of(RELEASED) {
         let database = with_version(released);
         let mut views = vec![("settings", "inbox_settings")];
         if released != "0.1.0" {
@@ -200,9 +205,8 @@ fn g13_a_newer_inbox_sql_keeps_every_message() {
     );
 }
 
-#[test]
-fn g13_a_released_inbox_sql_keeps_every_message() {
-    for released in RELEASED_INBOX_SQL {
+fn g13_a_released_inbox_sql_keeps_every_message(releases: Releases) {
+    for released in releases.of(RELEASED_INBOX_SQL) {
         let mut session = Session::new(&Database::bare());
         session.run(released);
         fill(&mut session);

@@ -15,6 +15,44 @@ pub const RELEASED_INBOX_SQL: [&str; 6] = [
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.8.0.sql")),
 ];
 
+/// Some of the released versions. `make test` has time only for the last.
+#[derive(Debug, Clone, Copy)]
+pub enum Releases {
+    /// The newest one.
+    Last,
+    /// All others.
+    Older,
+}
+
+impl Releases {
+    /// Returns these releases of [`RELEASED`] or [`RELEASED_INBOX_SQL`].
+    pub fn of<const N: usize>(self, all: [&'static str; N]) -> Vec<&'static str> {
+        let (older, last) = all.split_at(N - 1);
+        match self {
+            Self::Last => last.to_vec(),
+            Self::Older => older.to_vec(),
+        }
+    }
+}
+
+/// Makes two tests of each function that takes [`Releases`]: `NAME::from_the_last_release` and `NAME::from_older_releases`.
+#[macro_export]
+macro_rules! from_each_release {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn from_the_last_release() {
+                super::$test($crate::releases::Releases::Last);
+            }
+
+            #[test]
+            fn from_older_releases() {
+                super::$test($crate::releases::Releases::Older);
+            }
+        }
+    )+};
+}
+
 /// The `inbox.sql` of this version.
 pub const INBOX_SQL: &str = include_str!("../../client/inbox.sql");
 

@@ -1,0 +1,51 @@
+# Sourced by scripts/test.sh: says which Rust test runs in which tier. Each list has regular expressions for the full
+# names of select-tests.sh. A test that no list names runs in the second tier, `make test-more`.
+# shellcheck shell=bash
+# shellcheck disable=SC2034 # scripts/test.sh uses these variables
+
+# any_of PATTERN…: prints a pattern that matches what one of them matches.
+any_of() (
+    IFS='|'
+    say "($*)"
+)
+
+suite_crate=sequential-inbox-tests
+in_suite=^$suite_crate/suite/
+in_conformance=^inbox-conformance/conformance/
+
+# The modules of tests/suite that are about the rules for messages, and not about their cost.
+rule_tests=$in_suite$(any_of faults order streams stored::{collations,ended,loss,retried})::
+
+# The first tier compiles only the libraries and these test programs, so its lists name each program in full.
+first_programs=(--lib --test=suite --test=fuzz --test=conformance)
+first_tests=$(any_of \
+    "$rule_tests" \
+    "$in_suite$(any_of compiled_take guard layers packaging promises stored::order stored::polls)::" \
+    "$in_suite.*::from_the_last_release$" \
+    '^sequential-inbox/(sequential_inbox_client|suite)/' \
+    '^inbox-fuzz/fuzz/(.*_keeps_its_guarantees|both_editions_.*)$')
+
+# These are in the second tier, also if the list above names them.
+tool_tests=$(any_of /install::tools:: through_pgbouncer)
+never_first=$(any_of "$tool_tests" '::from_older_releases$')
+
+# The conformance suite has a module for each driver. The first tier has one driver of each client.
+rust_driver=rust_or_yours
+first_cases=$in_conformance$(any_of psycopg typescript spring "$rust_driver" rules)::
+
+# The first two tiers test these drivers with the extension, and all others with inbox.sql, which has more cases.
+with_the_extension=$(any_of "$rust_driver" asyncio sqlalchemy jetstream plpgsql)
+
+# repeated_cases DRIVER…: prints a pattern for the other edition of these drivers, which only `make test-all` runs.
+repeated_cases() {
+    local driver edition patterns=()
+    for driver; do
+        edition=with_the_extension
+        [[ ! $driver =~ ^$with_the_extension$ ]] || edition=with_inbox_sql
+        patterns+=("$driver::[a-z_]+::$edition")
+    done
+    say "$in_conformance$(any_of "${patterns[@]}")$"
+}
+
+# A consumer only catches up, and its batches only grow, if the machine has time to spare.
+idle_cases=${in_conformance}needs_cpu::
