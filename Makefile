@@ -38,8 +38,8 @@ uninstall: setup ## remove it
 	@scripts/uninstall-extension.sh
 
 demo: setup ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.json)
-	@scripts/install-extension.sh dev
-	@$(with_postgres) cargo run --quiet --package sequential-inbox-demo
+	@ALSO_BUILD=sequential-inbox-demo scripts/install-extension.sh dev
+	@$(with_postgres) "$$target/debug/sequential-inbox-demo"
 
 console: setup ## see what is stuck: the operators' web page, with an example
 	@scripts/console.sh

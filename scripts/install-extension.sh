@@ -5,6 +5,7 @@
 #     scripts/install-extension.sh dev [FOLDER]        quick to build
 #
 # With a FOLDER, the files go there instead, under the paths of the installed Postgres. `make install` passes `/`.
+# ALSO_BUILD can name another crate, which then shares the dependencies and the cores.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
@@ -17,7 +18,7 @@ destination=${2:-}
     fail "a copy of $installed_pg_config still uses the original's folders: use Debian's Postgres, or let make install one"
 built=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")/lib$extension.so
 heading "building the extension ($profile) for Postgres $PG"
-cargo build --lib --profile "$profile" "${extension_crate[@]}"
+cargo build --profile "$profile" "${extension_crate[@]}" ${ALSO_BUILD:+"--package=$ALSO_BUILD"}
 
 scripts=$target/scripts
 version=$(project_version)

@@ -168,7 +168,10 @@ test_packages() {
     done
 }
 
-lint_scripts() { run "lints of scripts and examples" scripts/lint.sh scripts; }
+check_scripts() {
+    run "lints of scripts and examples" scripts/lint.sh scripts
+    suite "private copy of Postgres" scripts/check/private-copy.sh
+}
 
 check_with_tools() {
     suite "programs for older versions" scripts/check/programs.sh
@@ -190,7 +193,7 @@ first_tier() {
     need_for python node spring lints
     # Steps that share a folder run in turn: Python's environment, oxlint, and Maven's repository.
     in_background python prepare_package python
-    in_background node prepare_package node --then lint_scripts
+    in_background node prepare_package node --then check_scripts
     in_background spring prepare_package spring
     prepare "${first_programs[@]}"
 
@@ -276,7 +279,7 @@ tools)
     in_background pgrx check_with_pgrx
     need_for tools lints
     select_inbox_crates
-    in_background lints lint_scripts
+    in_background lints check_scripts
     prepare
     suite "Rust tests" rust_tests "$tool_tests" '' --tests
     check_with_tools

@@ -20,7 +20,7 @@ diff sql/released/SHA256SUMS <(checksums) ||
 say "$(wc -l <sql/released/SHA256SUMS) released scripts are unchanged"
 
 library=$("$PG_CONFIG" --pkglibdir)/$extension.so
-[ -e "$library" ] || fail "$library is missing: run make check"
+[ -e "$library" ] || fail "$library is missing: run make private-install"
 # Postgres looks for a second symbol of each function, pg_finfo_…
 wanted=$(sed -n "s/.*'MODULE_PATHNAME', '\([a-z0-9_]*\)'.*/\1\npg_finfo_\1/p" sql/released/*.sql sql/extension/*.sql | sort -u)
 # Postgres starts the background workers by these names.

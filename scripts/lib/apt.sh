@@ -12,7 +12,7 @@ must_ask() { ! am_root && [ "$HAS_TERMINAL" = yes ]; }
 # packages of our own, so that nothing needs root before the user has agreed.
 begin_apt() {
     have apt-get || return
-    apt_dir=$(private_dir)/apt
+    apt_dir=$(private_dir)/apt || return
     mkdir -p "$apt_dir/lists/partial"
     exec 9>"$apt_dir/lock"
     flock 9

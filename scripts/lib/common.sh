@@ -91,12 +91,17 @@ as_root() {
     fi
 }
 
+# as_server_user COMMAND…
+as_server_user() {
+    ! am_root || set -- setpriv --reuid="$server_user" --regid="$(id -g "$server_user")" --clear-groups "$@"
+    "$@"
+}
+
 # Creates and prints the folder of this checkout's own Postgres installations.
 private_dir() {
     local folder=$target/postgres
     mkdir -p "$folder" && chmod 755 "$folder"
-    if am_root && id "$server_user" &>/dev/null && ! setpriv --reuid="$server_user" --regid="$(id -g "$server_user")" \
-        --clear-groups test -x "$folder"; then
+    if id "$server_user" &>/dev/null && ! as_server_user test -x "$folder"; then
         folder=$open_dir
         [ -e "$folder" ] || mkdir --mode=755 "$folder"
         # Anybody can create this name, and root runs the programs in it.

@@ -20,7 +20,7 @@ rule_tests=$in_suite$(any_of faults order streams stored::{collations,ended,loss
 first_programs=(--lib --test=suite --test=fuzz --test=conformance)
 first_tests=$(any_of \
     "$rule_tests" \
-    "$in_suite$(any_of compiled_take guard layers packaging promises stored::order stored::polls)::" \
+    "$in_suite$(any_of compiled_take guard layers packaging promises stored::order)::" \
     "$in_suite.*::from_the_last_release$" \
     '^sequential-inbox/(sequential_inbox_client|suite)/' \
     '^inbox-fuzz/fuzz/(.*_keeps_its_guarantees|both_editions_.*)$')

@@ -4,7 +4,7 @@
 #     scripts/sdk/node.sh build             the package, its examples and its conformance driver, into target/
 #     scripts/sdk/node.sh lint              linter and type checker
 #     scripts/sdk/node.sh package FOLDER    the file for npm install
-#     scripts/sdk/node.sh test              installs it as docs/node.md says, and tests it in both editions
+#     scripts/sdk/node.sh test              installs it as docs/node.md says, and tests it; TIERS selects a part
 
 caller=$PWD
 # shellcheck source=scripts/lib/common.sh

@@ -4,7 +4,7 @@
 #     scripts/sdk/python.sh build            installs it, with the libraries of the examples, into target/examples/python
 #     scripts/sdk/python.sh lint             runs the linter and the type checker on all Python code
 #     scripts/sdk/python.sh package FOLDER   writes its source distribution, and the wheel that is built from that
-#     scripts/sdk/python.sh test             installs it outside the checkout, and uses it with both editions
+#     scripts/sdk/python.sh test             installs it outside the checkout, and tests it; TIERS selects a part
 
 caller=$PWD
 # shellcheck source=scripts/lib/common.sh

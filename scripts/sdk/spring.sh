@@ -4,7 +4,7 @@
 #     scripts/sdk/spring.sh build            the starter, its example, and the tests' programs; prints their folder
 #     scripts/sdk/spring.sh lint             Error Prone; the build has the compiler's checks
 #     scripts/sdk/spring.sh package FOLDER   puts the jar there
-#     scripts/sdk/spring.sh test [JAR]       installs the jar outside the checkout, and tests it in both editions
+#     scripts/sdk/spring.sh test [JAR]       installs the jar outside the checkout, and tests it; TIERS selects a part
 
 caller=$PWD
 # shellcheck source=scripts/lib/common.sh
