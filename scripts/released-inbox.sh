@@ -4,5 +4,11 @@
 #     scripts/released-inbox.sh 0.6.0
 
 set -euo pipefail
-cd "$(dirname "$0")/../sql/released"
-patch --silent --output=- "sequential_inbox--${1:?expected a version}.sql" "inbox--$1.sql.patch"
+released=$(realpath "$(dirname "$0")/../sql/released")
+version=${1:?expected a version}
+
+# patch makes a temporary file in its current folder. Cargo watches sql/, and would compile everything again.
+folder=$(mktemp -d)
+trap 'rm -rf "$folder"' EXIT
+cd "$folder"
+patch --silent --output=- "$released/sequential_inbox--$version.sql" "$released/inbox--$version.sql.patch"

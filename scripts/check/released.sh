@@ -15,8 +15,10 @@ checksums() {
     (cd sql/released && sha256sum -- *.sql)
 }
 
+changed=$(stat --format=%y sql/released)
 diff sql/released/SHA256SUMS <(checksums) ||
     fail "sql/released differs from its SHA256SUMS. A released script never changes: change sql/upgrade instead"
+[ "$changed" = "$(stat --format=%y sql/released)" ] || fail "restoring a script has touched sql/released, which cargo watches"
 say "$(wc -l <sql/released/SHA256SUMS) released scripts are unchanged"
 
 library=$("$PG_CONFIG" --pkglibdir)/$extension.so
