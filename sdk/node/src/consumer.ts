@@ -59,10 +59,6 @@ export class Consumer {
     if (!Array.isArray(deliveries)) throw wrongType("the messages", "an array", deliveries);
     const jobs = Array.from(deliveries, (it) => this.#jobOf(it));
     const outcomes: Outcome[] = [];
-    if (this.process !== ownProcess) {
-      for (const delivery of deliveries) outcomes.push(await this.process(delivery));
-      return outcomes;
-    }
     while (outcomes.length < jobs.length) {
       const next = jobs.slice(outcomes.length, outcomes.length + this.#settings.batchSize);
       outcomes.push(...(await this.#processor.processNext(next)));
@@ -168,5 +164,5 @@ export class Consumer {
   }
 }
 
-// A subclass or a wrapper that replaces one of these sees every message, so no batch may bypass it.
+// A subclass or a wrapper that replaces one of these sees every message of work(), which then uses no batches.
 const { process: ownProcess, poll: ownPoll } = Consumer.prototype;

@@ -121,7 +121,7 @@ test("a handler does not see what it has changed in its message in a failed batc
   assert.deepEqual(seen, Array(8).fill('[null,"p",{"tenant":"t","hops":["a"]}]'));
 });
 
-test("work and processBatch pass each message to an overridden process, and work calls an overridden poll", async () => {
+test("work calls an overridden process and poll, and processBatch calls neither", async () => {
   const [polled, processed]: unknown[][] = [[], []];
   class Watched extends Consumer {
     override async poll(maxMessages: number): Promise<Message[]> {
@@ -139,7 +139,7 @@ test("work and processBatch pass each message to an overridden process, and work
   await consumer.processBatch(messages(1, 5));
   for (const message of messages(6, 25, "hot")) await consumer.put(message);
   await workUntil(consumer, 1, "count(*) = 25 FROM ledger");
-  assert.deepEqual([processed, polled], [await ledger(), (await ledger()).slice(5)]);
+  assert.deepEqual([processed, polled], [(await ledger()).slice(5), (await ledger()).slice(5)]);
 });
 
 test("the shutdown timeout also cancels a handler whose message a wrapper of process has copied", async () => {
