@@ -25,6 +25,8 @@ import sequentialinbox.Inbox.Outcome;
 final class Workers {
     /** A poll skips a context that the broker's reader has locked for a moment, so an empty one proves little (W19). */
     private static final long FIRST_WAIT_MILLIS = 10;
+    /** Without runs, one busy context would need a poll for each message. */
+    private static final int MIN_PER_CONTEXT = 4;
 
     private final Processor processor;
     private final Calls calls;
@@ -137,10 +139,7 @@ final class Workers {
     private void dispatchOrWait(ExecutorService handlers) throws InterruptedException {
         wakeUp.drainPermits();
         try {
-            if (shares.size() < concurrency && isWanted() && dispatch(handlers)) {
-                waitMillis = FIRST_WAIT_MILLIS;
-                return;
-            }
+            if (shares.size() < concurrency && isWanted() && dispatch(handlers)) return;
         } catch (RuntimeException error) {
             wasAnyDue = false;
             calls.database().throwIfCannotPoll(error);
@@ -153,24 +152,29 @@ final class Workers {
         waitMillis = isWoken ? FIRST_WAIT_MILLIS : Math.min(2 * waitMillis, longest);
     }
 
-    /** Polls for the idle threads. Returns whether anything was due. */
+    /** Polls for the idle threads. Returns whether more may be due, which is not so after a single context (W19). */
     private boolean dispatch(ExecutorService handlers) throws InterruptedException {
         var due = Gate.OF_PROCESS.poll(this::poll, leases::giveBack, calls.policy().lease(), this::isWanted);
         wasAnyDue = !due.isEmpty();
-        if (due.isEmpty()) backpressure.wake();
+        if (due.isEmpty()) {
+            backpressure.wake();
+            return false;
+        }
+        waitMillis = FIRST_WAIT_MILLIS;
+        var hasSeveralRuns = due.size() > 1 && !due.get(0).isInContextOf(due.get(due.size() - 1));
         for (var deliveries : spread(due, concurrency - shares.size())) {
             var share = new Share(deliveries);
             shares.add(share);
             handlers.execute(share);
         }
-        return !due.isEmpty();
+        return hasSeveralRuns;
     }
 
     private List<Delivery> poll() {
         leases.giveBackOwed();
         var perThread = size.get();
-        var count = (long) (concurrency - shares.size()) * perThread;
-        return isWanted() ? calls.poll((int) Math.min(count, Options.MAX_MESSAGES), perThread) : List.of();
+        var count = (int) Math.min((long) (concurrency - shares.size()) * perThread, Options.MAX_MESSAGES);
+        return isWanted() ? calls.poll(count, Math.max(perThread, MIN_PER_CONTEXT)) : List.of();
     }
 
     /** Gives each context's run, whose rows are adjacent, to the thread that has the least so far (W38). */
