@@ -45,7 +45,7 @@ final class HibernateCommit implements TransactionObserver {
 
     /** Optimistic lock modes and Envers act before the commit, and caches and some listeners after it. */
     boolean hasWork() {
-        var actions = session.getActionQueue();
+        var actions = session.asEventSource().getActionQueue();
         var callbacks = (SynchronizationRegistryStandardImpl) session.getTransactionCoordinator().getLocalSynchronizations();
         return actions.hasBeforeTransactionActions() || (actions.hasAfterTransactionActions() && hasCacheOrListener())
             || callbacks.getNumberOfRegisteredSynchronizations() > 1;
