@@ -41,7 +41,8 @@ final class Gate {
             } finally {
                 leave();
             }
-            if (awaitOtherPolls(lease)) return due;
+            // The other polls may hold suspects too, until they have given them back.
+            if (waitWhile(() -> polling > 0, Time.now() + lease.toMillis() / 2)) return due;
             try {
                 giveBack.accept(due); // before its lease expires, and counts as a crash
             } finally {
@@ -76,9 +77,7 @@ final class Gate {
         var isAdmitted = false;
         waiting++;
         try {
-            while (openings == opening && isWanted.getAsBoolean()) {
-                if (!waitUntil(opensAt)) open(suspect);
-            }
+            if (!waitWhile(() -> openings == opening && isWanted.getAsBoolean(), opensAt)) open(suspect);
             isAdmitted = openings != opening;
             return isAdmitted;
         } finally {
@@ -102,19 +101,13 @@ final class Gate {
         return true;
     }
 
-    /** They may hold suspects too, until they have given them back. Returns false after half a lease. */
-    private synchronized boolean awaitOtherPolls(Duration lease) throws InterruptedException {
-        var until = Time.now() + lease.toMillis() / 2;
-        while (polling > 0) {
-            if (!waitUntil(until)) return false;
+    /** Returns false if the condition still holds at that time. */
+    private synchronized boolean waitWhile(BooleanSupplier condition, long until) throws InterruptedException {
+        while (condition.getAsBoolean()) {
+            var left = until - Time.now();
+            if (left <= 0) return false;
+            wait(left);
         }
         return true;
-    }
-
-    /** Returns false if that time has passed. */
-    private boolean waitUntil(long time) throws InterruptedException {
-        var left = time - Time.now();
-        if (left > 0) wait(left);
-        return left > 0;
     }
 }
