@@ -19,6 +19,7 @@ import java.util.Arrays;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -63,6 +64,17 @@ class ProcessTest extends WithApplication {
         assertEquals(NOT_TAKEN, consumer.process(first));
         assertEquals(PROCESSED, consumer.process(new Message("third", "order", new byte[0], null, 3L, null, null)));
         assertEquals(List.of("first", "second", "third"), takeLedger());
+    }
+
+    @Test
+    void idleWorkersShareOnePollForABusyContext() throws Exception {
+        jdbc.execute("SELECT mail.inbox_declare_sequence('busy', ordering => 'arrival')");
+        var leases = new CompletableFuture<Integer>();
+        var consumer = inbox.consumer("busy", message -> leases.complete(database.jdbc().queryForObject(
+            "SELECT count(leased_until) FROM mail.inbox_messages WHERE name = 'busy'", Integer.class)));
+        for (var id : List.of("a", "b", "c", "d", "e")) consumer.put(new Message(id, "order", null));
+        consumer.work(5);
+        assertEquals(4, leases.get());
     }
 
     @Test
