@@ -1,42 +1,46 @@
 //! A loop for queues that are polled, such as Amazon SQS.
 //!
 //! ```text
-//! cargo run --example poll -- "host=localhost dbname=shop"
+//! cargo run --example poll --features deadpool -- "host=localhost dbname=shop"
 //! ```
 
-use std::{env, error::Error, time::Duration};
+use std::{env, time::Duration};
 
-use sequential_inbox_client::{Consumer, Message};
+use deadpool_postgres::{Manager, Pool};
+use sequential_inbox_client::{HandlerError, Inbox, Message};
 use tokio::time::sleep;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
+async fn bill(db: &mut Transaction<'_>, message: &Message<'_>, (): ()) -> Result<(), HandlerError> {
+    db.execute("INSERT INTO invoice (order_id) VALUES ($1)", &[&message.id])
+        .await?;
+    Ok(())
+}
+
 /// Processes messages until the token is cancelled.
-pub async fn consume(queue: &mut Queue, client: &mut Client, stop: &CancellationToken) {
-    let billing = Consumer::plain("billing");
-    while let Some(received) = stop.run_until_cancelled(queue.receive()).await {
-        let messages: Vec<_> = received
-            .iter()
-            .map(|(id, body)| Message::new("order.placed", id, body.as_bytes()))
-            .collect();
-        let results = billing
-            .process_batch(client, &messages, |transaction, messages| {
-                Box::pin(async move {
-                    let ids: Vec<&str> = messages.iter().map(|message| &*message.id).collect();
-                    let sql = "INSERT INTO invoice (order_id) SELECT unnest($1::text[])";
-                    transaction.execute(sql, &[&ids]).await?;
-                    Ok(())
-                })
-            })
-            .await;
-        for ((id, _), result) in received.iter().zip(results) {
-            match result {
-                Ok(_) => queue.delete(id),
-                // The queue delivers the message again when it becomes visible.
-                Err(error) => eprintln!("{id} was not processed: {error}"),
+pub async fn consume(
+    queue: &mut Queue,
+    inbox: &Inbox<Pool>,
+    stop: &CancellationToken,
+) -> Result<(), HandlerError> {
+    let billing = inbox.consumer("billing", bill, ()).batch_size(10);
+    let reader = async {
+        while let Some(received) = stop.run_until_cancelled(queue.receive()).await {
+            let messages: Vec<_> = received
+                .iter()
+                .map(|(id, body)| Message::new("order.placed", id, body.as_bytes()))
+                .collect();
+            match billing.process_batch(&messages).await {
+                Ok(_) => received.iter().for_each(|(id, _)| queue.delete(id)),
+                // The queue delivers the messages again when they become visible.
+                Err(error) => eprintln!("a batch was not processed: {error}"),
             }
         }
-    }
+        Ok(())
+    };
+    tokio::try_join!(billing.work(4, stop.cancelled()), reader)?;
+    Ok(())
 }
 
 /// Stands for the client of your queue. SQS returns up to ten messages at once. A message that is
@@ -70,16 +74,16 @@ impl Queue {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), HandlerError> {
     let dsn = env::args().nth(1).ok_or("expected a connection string")?;
-    let (mut client, connection) = tokio_postgres::connect(&dsn, NoTls).await?;
-    tokio::spawn(connection);
+    let pool = Pool::builder(Manager::new(dsn.parse()?, NoTls))
+        .max_size(6)
+        .build()?;
 
     let stop = CancellationToken::new();
     let ctrl_c = stop.clone();
     tokio::spawn(async move { tokio::signal::ctrl_c().await.map(|()| ctrl_c.cancel()) });
     // The producer has sent half of the messages twice.
     let ids = (0..30).map(|number| format!("evt-{}", number % 20));
-    consume(&mut Queue::new(ids), &mut client, &stop).await;
-    Ok(())
+    consume(&mut Queue::new(ids), &Inbox::new(pool), &stop).await
 }

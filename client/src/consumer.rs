@@ -1,162 +1,411 @@
-//! The consumer and its settings. Its other methods are in `consumer/calls.rs`.
+//! A consumer with a pool and a handler. [`Inbox::consumer`] makes one.
 
-use std::time::Duration;
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
+use futures_util::future::{Either, join_all, select};
+use tokio::time;
 use tokio_util::sync::CancellationToken;
 
+pub use self::{handler::Handler, pool::Pool};
+use self::{handler::WithState, pool::connect};
 use crate::{
-    delivery::BATCH_LIMIT,
-    state::{Kind, State},
+    deadline::DEADLINE,
+    driver::{Driver, Executor},
+    error::Error,
+    inbox::{
+        delivery::{BATCH_LIMIT, Delivery},
+        install::install_in,
+        protocol::{Scope, put_all},
+    },
+    message::Message,
+    processing::{
+        batch_size::BatchSize,
+        connection::Slot,
+        handler::{AnyHandler, Runner},
+        job::Job,
+        policy::Policy,
+        processor::{Caller, Processor},
+        put::put,
+    },
+    text::headers,
+    workers::{Workers, activity::Activities, leases::Leases},
 };
+pub use crate::{driver::Isolation, processing::outcome::Outcome};
 
-mod calls;
+mod handler;
+mod pool;
 
-/// Processes each message in its own transaction.
-///
-/// A consumer has no connection. Create one for each inbox, share it or its clones between tasks, and
-/// pass a connection to each call. It remembers which handlers are running, and which failures it
-/// could not record.
-///
-/// [`process`](Self::process) takes a handler and does everything else.
-/// [`begin`](Self::begin) gives you the transaction instead, and you commit it.
-///
-/// ```no_run
-/// use std::time::Duration;
-/// use sequential_inbox_client::Consumer;
-///
-/// let orders = Consumer::new("orders").give_up_after(5).timeout(Duration::from_secs(30));
-/// ```
+type SharedHandler<P> = Arc<dyn for<'m> AnyHandler<'m, <P as Pool>::Driver> + Send>;
+
+/// The inbox in a database. It installs the inbox, and makes its consumers.
 #[derive(Debug, Clone)]
-pub struct Consumer(State);
+pub struct Inbox<P> {
+    pool: P,
+    schema: String,
+}
 
-impl Consumer {
-    /// Creates a consumer that processes each message once. If `name` is a declared sequence, it
-    /// processes the messages of each context in order. Otherwise messages must have no context.
-    ///
-    /// The name identifies the consumer in the database, for example `billing`. It must stay the
-    /// same, and all processes of your service use the same one.
-    ///
-    /// The inbox stores a message that fails or has to wait, and ignores its redeliveries. **You must
-    /// run [`work`](Self::work) or [`sweep`](Self::sweep)** to process those. An invalid message,
-    /// such as one without an id, becomes a dead letter.
-    pub fn new(name: impl Into<String>) -> Self {
-        Self(State::new(name.into()))
+impl<P: Pool> Inbox<P> {
+    /// Uses the inbox in the schema `inbox` of this pool's database.
+    pub fn new(pool: P) -> Self {
+        Self {
+            pool,
+            schema: "inbox".to_owned(),
+        }
     }
 
-    /// Creates a consumer that processes each message once, in any order, and lets the broker drive
-    /// the retries.
-    ///
-    /// Unlike with [`new`](Self::new), a redelivery retries a failed message at once, and an invalid
-    /// message is an [`Error::InvalidMessage`](crate::Error::InvalidMessage).
-    pub fn plain(name: impl Into<String>) -> Self {
-        Self(State {
-            kind: Kind::Plain,
-            sorts_batches: true,
-            counts_conflicts: true,
-            ..State::new(name.into())
-        })
-    }
-
-    /// Does the same as [`plain`](Self::plain) for a declared sequence, whose messages it processes
-    /// in order. After each message, it drains the stored ones that have waited for it.
-    ///
-    /// Messages without a context have no place in the order, and are only deduplicated. If the
-    /// sequence declares no types, use its name as the message type.
-    pub fn sequence(name: impl Into<String>) -> Self {
-        Self(State {
-            kind: Kind::Sequence,
-            ..Self::plain(name).0
-        })
-    }
-
-    /// Sets the schema of the inbox. By default, the `search_path` decides. Name the schema if
-    /// others can create objects in a schema of your `search_path`.
+    /// Uses the inbox in another schema.
     #[must_use]
-    pub fn in_schema(mut self, schema: impl Into<String>) -> Self {
-        self.0.schema = Some(schema.into());
-        // The workers of another inbox are not those of this consumer.
-        (self.0.pulses, self.0.debts) = Default::default();
+    pub fn schema(mut self, schema: impl Into<String>) -> Self {
+        self.schema = schema.into();
         self
     }
 
-    /// Sets after how many failures a message becomes a dead letter. The inbox counts them, so
-    /// this works with every broker, and starts again when an operator retries the message. The
-    /// default is 10.
+    /// Installs the inbox without an extension, or upgrades it. One of this crate's version or a newer one
+    /// stays as it is, so all processes of a service can call this at every start.
+    ///
+    /// # Errors
+    ///
+    /// To change anything, the role must own the schema or be allowed to create it. An upgrade fails
+    /// with 55P03 if it does not get its locks in three attempts.
+    pub async fn install(&self) -> Result<(), Error> {
+        install_in(connect(&self.pool).await?.driver(), Some(&self.schema)).await
+    }
+
+    /// Makes a consumer, whose handler gets a clone of `state` with each message. Pass `()` if it needs none.
+    ///
+    /// The name identifies the consumer in the database. It must stay the same, and have only one handler.
+    /// If it is a declared sequence, the messages of each context run in order. Otherwise messages must
+    /// have no context.
+    pub fn consumer<H, S>(&self, name: impl Into<String>, handler: H, state: S) -> Consumer<P>
+    where
+        H: for<'t, 'c> Handler<'t, &'t mut <P::Driver as Driver>::Db<'c>, S>,
+        S: Clone + Send + Sync + 'static,
+    {
+        Consumer {
+            pool: self.pool.clone(),
+            policy: Policy {
+                schema: Some(self.schema.clone()),
+                ..Policy::new(name.into())
+            },
+            handler: Arc::new(WithState(handler, state)),
+            runner: Arc::default(),
+            size: BatchSize::for_reader(1).into(),
+            activities: Activities::default(),
+        }
+    }
+}
+
+/// Processes each message once, in the transaction of its handler's writes.
+///
+/// The inbox stores a message that fails or has to wait, so **always run [`work`](Self::work)** beside
+/// [`process`](Self::process) or [`put`](Self::put). Clones share their workers.
+///
+/// The handler must write through the `db` that it gets, and may make savepoints in it. If it returns an
+/// error or panics, its writes are rolled back, and the message is retried. It can also return
+/// [`Postpone`](crate::Postpone) or [`Permanent`](crate::Permanent). If it ends the transaction, the message
+/// becomes a dead letter, because a retry would repeat whatever it has written since.
+#[derive(Clone)]
+pub struct Consumer<P: Pool> {
+    pool: P,
+    policy: Policy,
+    handler: SharedHandler<P>,
+    runner: Arc<Runner>,
+    size: Arc<BatchSize>,
+    activities: Activities,
+}
+
+/// # Calls
+impl<P: Pool> Consumer<P> {
+    /// Runs the handler if it is this message's turn, and otherwise stores or ignores the message.
+    /// **Acknowledge it after `Ok`, whatever the outcome.**
+    ///
+    /// # Errors
+    ///
+    /// The inbox may not have the message. Repeat it before the next one.
+    pub async fn process(&self, message: &Message<'_>) -> Result<Outcome, Error> {
+        let connect = || connect(&self.pool);
+        let outcome = self
+            .processor(&connect)
+            .process(&mut self.job(message), true)
+            .await?;
+        self.activities
+            .after_delivery((outcome == Outcome::NotTaken).into())
+            .await;
+        Ok(outcome)
+    }
+
+    /// Returns what [`process`](Self::process) would for each message in turn, but up to
+    /// [`batch_size`](Self::batch_size) of them share a transaction. Acknowledge all after `Ok`.
+    ///
+    /// # Errors
+    ///
+    /// Repeat all of them. Those that were processed are duplicates then.
+    pub async fn process_batch(&self, messages: &[Message<'_>]) -> Result<Vec<Outcome>, Error> {
+        let connect = || connect(&self.pool);
+        let (mut jobs, mut outcomes) = (
+            Vec::from_iter(messages.iter().map(|it| self.job(it))),
+            Vec::new(),
+        );
+        let mut processor = self.processor(&connect);
+        while outcomes.len() < jobs.len() {
+            let end = jobs.len().min(outcomes.len() + self.policy.batch_size);
+            outcomes.extend(
+                processor
+                    .process_next(&mut jobs[outcomes.len()..end])
+                    .await?,
+            );
+        }
+        drop(processor);
+        self.activities
+            .after_delivery(
+                outcomes
+                    .iter()
+                    .filter(|&&it| it == Outcome::NotTaken)
+                    .count(),
+            )
+            .await;
+        Ok(outcomes)
+    }
+
+    /// Stores a message for the workers, unless it is a duplicate. An invalid one becomes a dead letter.
+    /// Acknowledge it after `Ok`. With arrival ordering, a context must have one feeder at a time.
+    ///
+    /// # Errors
+    ///
+    /// The inbox may not have the message. It is safe to put it again.
+    pub async fn put(&self, message: &Message<'_>) -> Result<(), Error> {
+        let (connect, job) = (|| connect(&self.pool), Job::new(traced(message), false));
+        put(&self.policy, &mut Slot::new(&connect), &job.delivery()).await?;
+        self.activities.wake();
+        Ok(())
+    }
+
+    /// Does the same in your transaction, so the message is stored only if that commits. Pass `&mut *transaction`
+    /// with sqlx, and `&transaction` with tokio-postgres. A handler passes `&mut *db` or `&*db`.
+    ///
+    /// # Errors
+    ///
+    /// An invalid message is an error too. Your transaction is aborted then.
+    pub async fn put_within<'t>(
+        &'t self,
+        transaction: impl Executor<'t>,
+        message: &'t Message<'_>,
+    ) -> Result<(), Error> {
+        let delivery = Delivery {
+            headers: headers(&traced(message).headers),
+            ..Delivery::new(message)
+        };
+        self.policy
+            .qualify(put_all(&self.policy.name, &[&delivery]))
+            .run(transaction)
+            .await?;
+        self.activities.wake();
+        Ok(())
+    }
+
+    /// Runs `concurrency` workers, which process the stored messages: different contexts in parallel, and each
+    /// context in order. Each is a task of its own and holds a connection while it has messages, so the pool
+    /// needs more connections than that. They survive an outage of the database.
+    ///
+    /// When `shutdown` completes, they finish the running handlers and give the other messages back, and
+    /// then this returns. If you drop the future, they do the same in the background.
+    ///
+    /// # Errors
+    ///
+    /// The inbox is not installed, the role may not use it, or `concurrency` is 0.
+    pub fn work<F: Future>(
+        &self,
+        concurrency: usize,
+        shutdown: F,
+    ) -> impl Future<Output = Result<(), Error>> + use<P, F> {
+        let consumer = self.clone();
+        async move {
+            let stop = CancellationToken::new();
+            let Self {
+                policy,
+                runner,
+                activities,
+                ..
+            } = &consumer;
+            let workers = Workers::new(policy, runner, activities, concurrency, &stop)?;
+            let running = tokio::spawn(consumer.run(workers.into(), concurrency));
+            let stop_on_drop = stop.drop_guard();
+            let result = match select(running, pin!(async { drop(shutdown.await) })).await {
+                Either::Left((result, _)) => result,
+                Either::Right(((), running)) => {
+                    drop(stop_on_drop);
+                    running.await
+                }
+            };
+            result.map_err(Error::database)?
+        }
+    }
+
+    /// Returns whether [`work`](Self::work) is running, for a liveness probe. It is `false` if a handler has
+    /// outlived its [`lease`](Self::lease), and either all workers are held like that or none has finished a
+    /// message for a lease.
+    ///
+    /// It runs no SQL. An outage of the database does not change it, because a restart would not help.
     #[must_use]
-    pub fn give_up_after(mut self, failures: u32) -> Self {
-        self.0.give_up_after = failures;
+    pub fn is_alive(&self) -> bool {
+        self.activities.are_alive()
+    }
+
+    /// Leases due messages, one of each context, for [`process`](Self::process). A test can do that instead
+    /// of running workers. Only an empty result means that nothing is due.
+    ///
+    /// # Errors
+    ///
+    /// The database reports an error, or cannot be reached.
+    pub async fn poll(&self, max_messages: usize) -> Result<Vec<Message<'static>>, Error> {
+        let (connect, leases) = (|| connect(&self.pool), Leases::default());
+        let mut slot = Slot::new(&connect);
+        let result = leases
+            .lease(
+                &self.policy,
+                slot.get().await?,
+                max_messages,
+                Scope::Runs(1),
+            )
+            .await;
+        Ok(slot
+            .checked(result)
+            .await?
+            .into_iter()
+            .map(|it| it.message)
+            .collect())
+    }
+
+    fn job<'m>(&self, message: &'m Message<'_>) -> Job<'m> {
+        if message.is_polled_by(&self.policy.name) {
+            Job::new(message.to_stored(), true)
+        } else {
+            Job::new(traced(message), false)
+        }
+    }
+
+    fn processor<'r, 'm, G>(
+        &'r self,
+        connect: &'r (dyn Fn() -> G + Sync),
+    ) -> Processor<'r, 'm, P::Driver, G> {
+        Processor {
+            policy: &self.policy,
+            size: &self.size,
+            handler: Caller {
+                function: &*self.handler,
+                runner: &self.runner,
+                start_times: None,
+            },
+            slot: Slot::new(connect),
+        }
+    }
+
+    async fn run(self, workers: Arc<Workers>, concurrency: usize) -> Result<(), Error> {
+        let tasks = (0..concurrency).map(|_| {
+            let (consumer, workers) = (self.clone(), Arc::clone(&workers));
+            tokio::spawn(async move {
+                workers
+                    .run_one(&|| connect(&consumer.pool), &*consumer.handler)
+                    .await
+            })
+        });
+        // A handler that blocks its thread cannot be cancelled.
+        let give_up = async {
+            workers.shutdown_deadline().await;
+            time::sleep(DEADLINE).await;
+        };
+        let results = match select(join_all(tasks), pin!(give_up)).await {
+            Either::Left((results, _)) => results,
+            Either::Right(_) => Vec::new(),
+        };
+        workers.finish(&|| connect(&self.pool)).await;
+        results
+            .into_iter()
+            .try_for_each(|it| it.map_err(Error::database)?)
+    }
+}
+
+/// # Options
+impl<P: Pool> Consumer<P> {
+    /// Sets after how many failures a message becomes a dead letter. The default is 10.
+    #[must_use]
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.policy.retries.max_attempts = attempts;
         self
     }
 
-    /// Sets how long a message waits after its first failure until [`sweep`](Self::sweep) retries
-    /// it. The time doubles with each failure, up to an hour, and jitter adds up to a quarter.
+    /// Sets how long a message waits after its first failure. The time doubles with each further one.
     /// The default is 10 seconds.
     #[must_use]
-    pub fn retry_after(mut self, pause: Duration) -> Self {
-        self.0.retry_after = pause;
+    pub fn backoff(mut self, backoff: Duration) -> Self {
+        self.policy.retries.backoff = backoff;
         self
     }
 
-    /// Sets how long a handler may take. Its future is then dropped, and that is a failure. The server
-    /// cancels a statement that has itself run for this time, so recording the failure can take as
-    /// long again. There is no limit by default. A limit costs a round trip for each message.
-    #[must_use]
-    pub fn timeout(mut self, limit: Duration) -> Self {
-        self.0.timeout = Some(limit);
-        self
-    }
-
-    /// Sets how long a polled message is reserved for this process. After a crash or a lost session,
-    /// its context waits that long. A handler that is still running keeps its message beyond the
-    /// lease, and a warning is logged. The default is 30 seconds.
+    /// Sets how long a polled message is reserved for this process. After a crash, its context waits that
+    /// long. A handler that is still running keeps its message. The default is 30 seconds.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
-        self.0.lease = lease;
+        self.policy.lease = lease;
         self
     }
 
-    /// Sets the longest wait between two polls of [`work`](Self::work) and
-    /// [`sweep_until_stopped`](Self::sweep_until_stopped). The wait starts at 10 ms, and doubles while
-    /// nothing is due. Lengthen it to let a serverless database sleep. The default is one second.
+    /// Sets how long a handler may take. Its future is then dropped, and that is a failure. The server cancels
+    /// a statement that has itself run for this time, so recording the failure can take as long again. There
+    /// is no limit by default.
     #[must_use]
-    pub fn poll_interval(mut self, interval: Duration) -> Self {
-        self.0.poll_interval = interval;
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.policy.timeout = Some(limit);
         self
     }
 
-    /// Sets how many stored messages one call of `sweep`, `sweep_batch`, `process` or `process_batch`
-    /// takes at most (and at least one), so that a backlog does not keep you from polling your broker.
-    /// The next sweep continues. There is no limit by default.
-    #[must_use]
-    pub fn drain_limit(mut self, messages: usize) -> Self {
-        self.0.drain_limit = messages.max(1);
-        self
-    }
-
-    /// Stops the consumer when the token is cancelled. It finishes the messages that it has begun,
-    /// and gives back those that it has only polled, so that the next process gets them at once.
-    #[must_use]
-    pub fn stop_with(mut self, token: CancellationToken) -> Self {
-        self.0.stop = token;
-        self
-    }
-
-    /// Sets how long [`work`](Self::work) waits for its handlers after the stop. It then drops their
-    /// futures, ends their sessions, and gives their messages back without using an attempt. Keep it
-    /// below the time after which the process is killed, because that counts as a crash. There is no
-    /// limit by default.
-    #[must_use]
-    pub fn shutdown_timeout(mut self, limit: Duration) -> Self {
-        self.0.shutdown_timeout = Some(limit);
-        self
-    }
-
-    /// Sets how many messages may share a transaction in [`work`](Self::work), from 1 to 10,000. The
-    /// handler still gets one at a time. Batches grow while they are fast, and shrink when they are
-    /// slow or fail. After a failure, the handlers of the other messages run again. The default is 1.
+    /// Sets how many messages may share a transaction in [`process_batch`](Self::process_batch) and
+    /// [`work`](Self::work), up to 10,000. The handler still gets one at a time. If one fails or is slow, the
+    /// handlers before it run again. The default is 1.
     #[must_use]
     pub fn batch_size(mut self, messages: usize) -> Self {
-        self.0.batch_size = messages.clamp(1, BATCH_LIMIT);
+        self.policy.batch_size = messages.clamp(1, BATCH_LIMIT);
+        self.size = BatchSize::for_reader(self.policy.batch_size).into();
         self
     }
+
+    /// Sets the longest wait between two polls. Lengthen it to let a serverless database sleep. The default
+    /// is one second.
+    #[must_use]
+    pub fn poll_interval(mut self, interval: Duration) -> Self {
+        self.policy.poll_interval = interval;
+        self
+    }
+
+    /// Sets how long the workers wait for their handlers after the shutdown. They then drop them, and give their
+    /// messages back without using an attempt. Keep it below the time after which the process is killed,
+    /// because that counts as a crash. There is no limit by default.
+    #[must_use]
+    pub fn shutdown_timeout(mut self, limit: Duration) -> Self {
+        self.policy.shutdown_timeout = Some(limit);
+        self
+    }
+
+    /// Sets the level of the handler's transaction. The default is that of the connection.
+    #[must_use]
+    pub fn isolation(mut self, level: Isolation) -> Self {
+        self.policy.isolation = Some(level);
+        self
+    }
+}
+
+impl<P: Pool> fmt::Debug for Consumer<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer")
+            .field("policy", &self.policy)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns a message as the inbox stores it.
+fn traced<'m>(message: &'m Message<'_>) -> Message<'m> {
+    let message = message.to_stored();
+    #[cfg(feature = "opentelemetry")]
+    let message = crate::processing::telemetry::open_telemetry::with_trace_context(message);
+    message
 }

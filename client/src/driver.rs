@@ -1,6 +1,6 @@
-//! The drivers, and the connections that a consumer accepts.
+//! The drivers, and what counts as a connection of one.
 
-use std::{borrow::Cow, marker::PhantomData, ops::DerefMut, time::Duration};
+use std::{borrow::Cow, marker::PhantomData, ops::DerefMut};
 
 use futures_util::future::BoxFuture;
 
@@ -16,6 +16,17 @@ mod tokio_postgres;
 /// Fails if the transaction has been aborted or ended. COMMIT alone would not: it rolls back an
 /// aborted transaction and reports no error.
 pub(crate) const CHECK_TRANSACTION: &str = "SAVEPOINT inbox_commit";
+
+/// The isolation level of a handler's transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Isolation {
+    /// READ COMMITTED
+    ReadCommitted,
+    /// REPEATABLE READ
+    RepeatableRead,
+    /// SERIALIZABLE
+    Serializable,
+}
 
 /// A parameter of a statement. The statement converts it if it needs another type.
 #[derive(Debug, Clone)]
@@ -33,7 +44,7 @@ pub struct Row {
     pub bytes: Vec<Option<Vec<u8>>>,
 }
 
-/// The transaction that a [`Call`](crate::inbox::Call) needs: a `&tokio_postgres::Transaction`, or the
+/// The transaction that a call of the module [`inbox`](crate::inbox) needs: a `&tokio_postgres::Transaction`, or the
 /// `&mut PgConnection` of an `sqlx::Transaction`.
 pub trait Executor<'t>: Send {
     /// Runs a statement and returns its rows.
@@ -46,42 +57,60 @@ pub trait Driver: Send + 'static {
     /// The driver's transaction. It rolls back when it is dropped.
     type Transaction<'c>: Send;
 
-    /// The transaction that a handler gets: `&tokio_postgres::Transaction` or `&mut sqlx::PgConnection`.
+    /// What a handler gets a mutable reference to: `tokio_postgres::Transaction` or `sqlx::PgConnection`.
+    type Db<'c>: Send;
+
+    #[doc(hidden)]
     type Handle<'t>: Executor<'t>;
 
     /// Fails if the connection is silent.
     #[doc(hidden)]
-    fn begin(&mut self) -> BoxFuture<'_, Result<Self::Transaction<'_>, Error>>;
+    fn begin(
+        &mut self,
+        isolation: Option<Isolation>,
+    ) -> BoxFuture<'_, Result<Self::Transaction<'_>, Error>>;
+
+    #[doc(hidden)]
+    fn db<'t, 'c>(transaction: &'t mut Self::Transaction<'c>) -> &'t mut Self::Db<'c>;
 
     #[doc(hidden)]
     fn handle<'t>(transaction: &'t mut Self::Transaction<'_>) -> Self::Handle<'t>;
 
-    /// Runs the statement `check`, and commits if it succeeds.
+    /// Runs the statements `check`, if any, and commits if they succeed. `is_last_use` says that the connection
+    /// goes back to its pool right afterwards.
     #[doc(hidden)]
     fn commit<'c>(
         transaction: Self::Transaction<'c>,
         check: String,
+        is_last_use: bool,
     ) -> BoxFuture<'c, Result<(), Error>>;
 
-    /// Runs a statement in a transaction of its own. Also without a limit, it fails if the connection
-    /// is silent from the start.
+    /// Runs the statement `check`, and rolls back.
+    #[doc(hidden)]
+    fn roll_back<'c>(
+        transaction: Self::Transaction<'c>,
+        check: String,
+    ) -> BoxFuture<'c, Result<(), Error>>;
+
+    /// Runs a statement in a transaction of its own.
     #[doc(hidden)]
     fn autocommit<'c>(
         &'c mut self,
         sql: String,
         values: Vec<Value<'c>>,
-        limit: Option<Duration>,
     ) -> BoxFuture<'c, Result<Vec<Row>, Error>>;
 
-    /// Keeps a pool from handing the connection out again, and tries to cancel its statement. It does
-    /// not wait for the server.
+    /// Waits for an answer of the server, unless `autocommit` notices a silent connection by itself.
     #[doc(hidden)]
-    fn abandon(&mut self);
+    fn ping(&mut self) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Closes a connection that is only borrowed, if the driver can. It does not wait for the server.
+    #[doc(hidden)]
+    fn close(&mut self);
 }
 
-/// A connection for a [`Consumer`](crate::Consumer): a `tokio_postgres::Client`, an
-/// `sqlx::PgConnection`, or whatever dereferences to one of them. The connections that
-/// deadpool-postgres, bb8 and sqlx take from their pools do.
+/// A `tokio_postgres::Client`, an `sqlx::PgConnection`, or whatever dereferences to one of them. The
+/// connections that deadpool-postgres, bb8 and sqlx take from their pools do.
 ///
 /// The compiler infers the parameter. It only tells the two implementations apart.
 #[diagnostic::on_unimplemented(

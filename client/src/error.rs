@@ -11,10 +11,7 @@ const MOST_CAUSES: usize = 100;
 /// The error of a handler. The operator `?` converts any error into it.
 pub type HandlerError = Box<dyn StdError + Send + Sync>;
 
-/// Why a message was not processed. Acknowledge the message only if it [is stored](Self::is_stored).
-///
-/// Nothing of the transaction has been committed, except for
-/// [`CommitUnknown`](Self::CommitUnknown).
+/// Why a call has failed. Do not acknowledge the message: repeat it, which is always safe.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -24,17 +21,19 @@ pub enum Error {
 
     /// The inbox never accepts this message: for example, its id is empty or too long. A
     /// redelivery does not help, so put the message aside.
+    #[doc(hidden)]
     #[error("the inbox does not accept the message: {}", with_causes(.0))]
     InvalidMessage(#[source] HandlerError),
 
     /// The handler returned an error, panicked or took too long, or the server refused to commit
     /// what it had written.
+    #[doc(hidden)]
     #[error("the handler failed: {}{}", with_causes(.source), why_not_recorded(.record_error))]
     #[non_exhaustive]
     Handler {
         /// What went wrong.
         source: HandlerError,
-        /// See [`Error::is_stored`].
+        /// Whether the inbox has stored the message for a retry.
         is_stored: bool,
         /// Why the inbox could not record the failure. It does not count as an attempt then.
         record_error: Option<Box<Self>>,
@@ -64,17 +63,6 @@ impl Error {
             source,
             is_stored: false,
             record_error: None,
-        }
-    }
-
-    /// Returns the name that the handler has given with `Message::failed`, and the error without it.
-    pub(crate) fn split_name(self) -> (Option<Name>, Self) {
-        let Self::Handler { source, .. } = self else {
-            return (None, self);
-        };
-        match source.downcast::<NamedError>() {
-            Ok(named) => (Some(named.name), Self::handler(named.source)),
-            Err(source) => (None, Self::handler(source)),
         }
     }
 
@@ -108,6 +96,15 @@ impl Error {
             .is_some_and(|error| chain(error).any(|it| it.is::<Silent>()))
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.sqlstate() == Some("53100")
+    }
+
+    /// Returns whether the inbox's own last call has failed for a reason that says nothing about a message.
+    pub(crate) fn is_outage(&self) -> bool {
+        self.needs_new_connection() || self.of_inbox().is_some_and(Self::is_disk_full)
+    }
+
     /// Returns whether this is a deadlock or a `lock_timeout`.
     pub(crate) fn is_lock_failure(&self) -> bool {
         matches!(self.sqlstate(), Some("40P01" | "55P03"))
@@ -122,20 +119,6 @@ impl Error {
         }
     }
 
-    /// Returns whether the inbox has stored the failed message with its payload. Then
-    /// [`work`](crate::Consumer::work) or [`sweep`](crate::Consumer::sweep) retries it, and you may
-    /// acknowledge the message if you run one of them. Otherwise, let the broker deliver it again.
-    #[must_use]
-    pub fn is_stored(&self) -> bool {
-        matches!(
-            self,
-            Self::Handler {
-                is_stored: true,
-                ..
-            }
-        )
-    }
-
     /// Returns whether the transaction may succeed if it is run again: another transaction was
     /// faster (40001), or there was a deadlock (40P01).
     #[must_use]
@@ -147,7 +130,7 @@ impl Error {
     /// error in its own.
     #[must_use]
     pub fn sqlstate(&self) -> Option<&str> {
-        server_report(self).map(|report| report.sqlstate)
+        sqlstate_in(self)
     }
 }
 
@@ -161,38 +144,6 @@ fn why_not_recorded(error: &Option<Box<Error>>) -> String {
 #[derive(Debug, thiserror::Error)]
 #[error("the database has not answered in time")]
 struct Silent;
-
-/// Identifies a message within a batch.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Name {
-    pub(crate) message_type: String,
-    pub(crate) id: String,
-    pub(crate) context: Option<String>,
-}
-
-/// The error that `Message::failed` returns.
-#[derive(Debug, thiserror::Error)]
-#[error("{source}")]
-pub(crate) struct NamedError {
-    pub(crate) name: Name,
-    pub(crate) source: HandlerError,
-}
-
-/// An error by which a handler asks for something else than a retry with backoff.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Verdict {
-    #[error("{0}")]
-    Permanent(#[source] HandlerError),
-    #[error("postponed by {0:?}")]
-    Postponed(Duration),
-}
-
-impl Verdict {
-    /// Finds it also if the handler has wrapped it in an error of its own.
-    pub(crate) fn of(error: &HandlerError) -> Option<&Self> {
-        chain(&**error).find_map(|it| it.downcast_ref())
-    }
-}
 
 /// The retries of a transaction after serialization failures and deadlocks: six within about a second.
 pub(crate) struct Conflicts(ExponentialBackoff);
@@ -222,10 +173,14 @@ struct ServerReport<'e> {
 }
 
 /// Returns an error and its causes.
-fn chain<'e>(
+pub(crate) fn chain<'e>(
     error: &'e (dyn StdError + 'static),
 ) -> impl Iterator<Item = &'e (dyn StdError + 'static)> {
     successors(Some(error), |&error| error.source()).take(MOST_CAUSES)
+}
+
+pub(crate) fn sqlstate_in<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e str> {
+    server_report(error).map(|report| report.sqlstate)
 }
 
 /// Returns whether the server itself has reported this error, and goes on with the session.

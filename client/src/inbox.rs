@@ -25,6 +25,7 @@
 //! | the lower level | [`receive`], [`try_receive`], [`next()`], [`fail`], [`sequence`] |
 
 pub(crate) mod call;
+pub(crate) mod delivery;
 pub(crate) mod install;
 pub(crate) mod lower;
 pub(crate) mod protocol;

@@ -1,47 +1,43 @@
-#![doc = include_str!("../README.md")]
+// Its programs need both drivers.
+#![cfg_attr(
+    any(not(doctest), all(feature = "sqlx", feature = "tokio-postgres")),
+    doc = include_str!("../README.md")
+)]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(not(any(feature = "tokio-postgres", feature = "sqlx")))]
 compile_error!("enable the feature `tokio-postgres` or `sqlx`");
 
-mod alarm;
-mod batch;
-mod consumer;
+// What all parts share.
 mod deadline;
-mod debts;
-mod delivery;
-mod drain;
 mod driver;
 mod error;
-mod failure;
-mod gate;
-mod handler;
-pub mod inbox;
-mod leased;
-mod level;
 mod lock;
-mod lost;
-mod lower;
 mod message;
-mod outcome;
-mod poll;
-mod protocol;
-mod pulse;
-mod put;
-mod run;
-mod running;
-mod session;
-mod state;
-mod sweep;
 mod text;
-mod worker;
+mod verdict;
+
+// Each of these uses only those above it.
+pub mod inbox;
+
+mod processing;
+
+mod workers;
+
+pub mod consumer;
+
+mod legacy;
 
 pub use crate::{
-    consumer::Consumer,
+    consumer::Inbox,
     driver::{Connection, Driver, Executor},
     error::{Error, HandlerError},
-    handler::{Handle, HandlerFuture},
     message::{InstanceNumber, Message, RecordNumber},
-    outcome::{Begun, Outcome, Status, Swept, Work},
+    verdict::{Permanent, Postpone},
+};
+#[doc(hidden)]
+pub use crate::{
+    legacy::{Begun, Consumer, Handle, Outcome, Status, Swept, Work},
+    processing::handler::HandlerFuture,
 };

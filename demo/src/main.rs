@@ -14,30 +14,28 @@ mod files;
 mod service;
 mod world;
 
-use std::{env, process::ExitCode, time::Duration};
+use std::{env, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
+use deadpool_postgres::{Manager, Pool};
 use fastrand::Rng;
-use sequential_inbox_client::Consumer;
 use throwaway_cluster::Cluster;
 use tokio::{
+    join,
     time::{sleep, timeout},
     try_join,
 };
 use tokio_postgres::{Client, NoTls};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    service::Service,
-    world::{Broker, Source, Stream},
-};
+use crate::world::{Broker, Source, Stream};
 
 /// Kills a session of the service, whatever it is doing.
 const KILL: &str = "
     SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE application_name = 'service' ORDER BY random() LIMIT 1";
 
-/// Counts the messages that `Service::retry` still has to process.
+/// Counts the messages that the workers still have to process.
 const UNFINISHED: &str = "
     SELECT count(*) FROM sequenced_message WHERE state = 'READY' OR next_attempt_at IS NOT NULL";
 
@@ -69,7 +67,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     let (mut client, connection) = tokio_postgres::connect(&cluster.dsn(), NoTls).await?;
     tokio::spawn(connection);
     let stream = Stream::load(&mut client, source).await?;
-    let broker = Broker::new(&stream, Rng::with_seed(seed));
+    let broker = Arc::new(Broker::new(&stream, Rng::with_seed(seed)));
 
     println!(
         "\nProcessing {} messages while everything goes wrong …",
@@ -85,19 +83,18 @@ fn option(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Runs the service with four consumers until all messages are processed.
-async fn run(cluster: &Cluster, client: &Client, broker: &Broker) -> anyhow::Result<()> {
+/// Runs the service with four readers and two workers until all messages are processed.
+async fn run(cluster: &Cluster, client: &Client, broker: &Arc<Broker>) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
-    let service = Service {
-        database: format!("{} application_name=service", cluster.dsn()),
-        orders: Consumer::new("orders")
-            .retry_after(Duration::from_millis(100))
-            .lease(Duration::from_secs(1))
-            .stop_with(stop.clone()),
-    };
-    let consumers = async {
-        let consume = |partition| service.consume(broker, partition);
-        try_join!(consume(0), consume(1), consume(2), consume(3))?;
+    let database = format!("{} application_name=service", cluster.dsn());
+    let pool = Pool::builder(Manager::new(database.parse()?, NoTls))
+        .max_size(6)
+        .build()?;
+    let orders = service::orders(pool, Arc::clone(broker));
+    let workers = async { anyhow::Ok(orders.work(2, stop.cancelled()).await?) };
+    let readers = async {
+        let consume = |partition| service::consume(&orders, broker, partition);
+        join!(consume(0), consume(1), consume(2), consume(3));
         while client.query_one_scalar::<i64, _>(UNFINISHED, &[]).await? > 0 {
             sleep(Duration::from_millis(50)).await;
         }
@@ -111,7 +108,7 @@ async fn run(cluster: &Cluster, client: &Client, broker: &Broker) -> anyhow::Res
         }
         Ok(())
     };
-    try_join!(consumers, service.retry(broker), killer)?;
+    try_join!(workers, readers, killer)?;
     Ok(())
 }
 

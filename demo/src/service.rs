@@ -1,77 +1,49 @@
 //! The service. This is all that you need to consume messages exactly once and in order.
 
-use sequential_inbox_client::{Consumer, HandlerError, Message, Status};
-use tokio_postgres::{Client, NoTls, Transaction, types::ToSql};
+use std::{sync::Arc, time::Duration};
+
+use deadpool_postgres::Pool;
+use sequential_inbox_client::{
+    HandlerError, Inbox, Message,
+    consumer::{Consumer, Outcome},
+};
+use tokio_postgres::{Transaction, types::ToSql};
 
 use crate::world::Broker;
 
-/// What all tasks of the service share.
-pub(crate) struct Service {
-    pub(crate) database: String,
-    pub(crate) orders: Consumer,
+/// Returns the consumer. Its workers process the stored messages: those that have failed, or arrived too early.
+pub(crate) fn orders(pool: Pool, broker: Arc<Broker>) -> Consumer<Pool> {
+    let inbox = Inbox::new(pool).schema("public");
+    let orders = inbox.consumer("orders", handle, broker);
+    orders
+        .backoff(Duration::from_millis(100))
+        .lease(Duration::from_secs(1))
 }
 
-impl Service {
-    /// Processes the messages of a partition until the broker has no more.
-    pub(crate) async fn consume(&self, broker: &Broker, partition: usize) -> anyhow::Result<()> {
-        let mut client = self.connect().await?;
-        while let Some(message) = broker.deliver(partition).await {
-            if client.is_closed() {
-                client = self.connect().await?;
+/// Processes the messages of a partition until the broker has no more.
+pub(crate) async fn consume(orders: &Consumer<Pool>, broker: &Broker, partition: usize) {
+    while let Some(message) = broker.deliver(partition).await {
+        match orders.process(&message).await {
+            // The broker can forget the message: it is processed, a duplicate, or stored in the inbox.
+            Ok(outcome) => {
+                broker.tally.lock().await.not_taken += usize::from(outcome == Outcome::NotTaken)
             }
-            let result = self
-                .orders
-                .process(&mut client, &message, |transaction, message| {
-                    Box::pin(handle(transaction, message, broker))
-                })
-                .await;
-            let mut tally = broker.tally.lock().await;
-            match result {
-                // The broker can forget the message: it is processed, a duplicate, or stored until its turn.
-                Ok(outcome) => tally.not_taken += usize::from(outcome.status == Status::NotTaken),
-                // The handler failed. The inbox has stored the message, and `retry` processes it.
-                Err(error) if error.is_stored() => {}
-                // For example, the session was killed. The message may be committed or not, so the
-                // broker delivers it again.
-                Err(_) => broker.deliver_again(partition, message).await,
-            }
+            // The inbox may not have the message, so the broker delivers it again.
+            Err(_) => broker.deliver_again(partition, message).await,
         }
-        Ok(())
-    }
-
-    /// Polls the stored messages: those that have failed, or arrived too early.
-    pub(crate) async fn retry(&self, broker: &Broker) -> anyhow::Result<()> {
-        loop {
-            let mut client = self.connect().await?;
-            let swept = self
-                .orders
-                .sweep_until_stopped(&mut client, |transaction, message| {
-                    Box::pin(handle(transaction, message, broker))
-                })
-                .await;
-            if swept.is_ok() {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn connect(&self) -> anyhow::Result<Client> {
-        let (client, connection) = tokio_postgres::connect(&self.database, NoTls).await?;
-        tokio::spawn(connection);
-        Ok(client)
     }
 }
 
 /// The handler. It writes to the business tables in the transaction in which the inbox records the
 /// message.
 async fn handle(
-    transaction: &Transaction<'_>,
+    db: &mut Transaction<'_>,
     message: &Message<'_>,
-    broker: &Broker,
+    broker: Arc<Broker>,
 ) -> Result<(), HandlerError> {
     let sql = "INSERT INTO ledger (order_id, message_type, message_id) VALUES ($1, $2, $3)";
     let values: [&(dyn ToSql + Sync); 3] = [&message.context, &message.message_type, &message.id];
-    transaction.execute(sql, &values).await?;
+    db.execute(sql, &values).await?;
     // If this fails, the inbox rolls the INSERT back.
     broker.call_bank(&message.id).await
 }

@@ -55,3 +55,6 @@ say "the Python consumer of the README retries, keeps the order and deduplicates
 
 cargo build --quiet "${other_crates[@]}" --bin program-of-the-guide
 run_page_program docs/rust.md "$target/debug/program-of-the-guide"
+
+# The service that the page links to. sqlx makes a database for each of its tests.
+DATABASE_URL="postgres:///postgres?host=$PGHOST&port=$PGPORT&user=$PGUSER" cargo test --quiet "${other_crates[@]}" --bin axum-service

@@ -1,13 +1,11 @@
 //! sqlx.
 
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row as _, Transaction, postgres::PgRow,
 };
 
-use super::{Driver, Executor, Row, Value};
+use super::{Driver, Executor, Isolation, Row, Value};
 use crate::{
     deadline::{DEADLINE, within},
     error::Error,
@@ -49,15 +47,27 @@ impl<'t> Executor<'t> for &'t mut PgConnection {
 
 impl Driver for PgConnection {
     type Transaction<'c> = Transaction<'c, Postgres>;
+    type Db<'c> = PgConnection;
     type Handle<'t> = &'t mut PgConnection;
 
-    fn begin(&mut self) -> BoxFuture<'_, Result<Transaction<'_, Postgres>, Error>> {
-        Box::pin(within(DEADLINE, async {
-            // A statement whose future was dropped, as at a timeout, has left its error unread, and
-            // BEGIN would report it. A broken connection fails again below.
-            _ = self.flush().await;
-            Connection::begin(self).await.map_err(Error::database)
+    fn begin(
+        &mut self,
+        isolation: Option<Isolation>,
+    ) -> BoxFuture<'_, Result<Transaction<'_, Postgres>, Error>> {
+        Box::pin(within(DEADLINE, async move {
+            skip_abandoned_answers(self).await;
+            let begin = match isolation {
+                None => return Connection::begin(self).await.map_err(Error::database),
+                Some(Isolation::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
+                Some(Isolation::RepeatableRead) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
+                Some(Isolation::Serializable) => "BEGIN ISOLATION LEVEL SERIALIZABLE",
+            };
+            self.begin_with(begin).await.map_err(Error::database)
         }))
+    }
+
+    fn db<'t, 'c>(transaction: &'t mut Self::Transaction<'c>) -> &'t mut Self::Db<'c> {
+        transaction
     }
 
     fn handle<'t>(transaction: &'t mut Transaction<'_, Postgres>) -> &'t mut PgConnection {
@@ -67,13 +77,36 @@ impl Driver for PgConnection {
     fn commit<'c>(
         mut transaction: Self::Transaction<'c>,
         check: String,
+        is_last_use: bool,
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
-            sqlx::raw_sql(AssertSqlSafe(check))
-                .execute(&mut *transaction)
-                .await
-                .map_err(Error::database)?;
+            if is_last_use {
+                // sqlx does not know of this COMMIT, and queues a ROLLBACK. That ends the empty transaction
+                // of AND CHAIN, and leaves with the ping that the pool sends anyway.
+                let commit = format!("{check}; COMMIT AND CHAIN");
+                return execute(&mut transaction, commit)
+                    .await
+                    .map_err(Error::at_commit);
+            }
+            if !check.is_empty() {
+                execute(&mut transaction, check)
+                    .await
+                    .map_err(Error::database)?;
+            }
             transaction.commit().await.map_err(Error::at_commit)
+        })
+    }
+
+    fn roll_back<'c>(
+        mut transaction: Self::Transaction<'c>,
+        check: String,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(async move {
+            skip_abandoned_answers(&mut transaction).await;
+            let checked = execute(&mut transaction, check).await;
+            checked
+                .and(transaction.rollback().await)
+                .map_err(Error::database)
         })
     }
 
@@ -81,18 +114,34 @@ impl Driver for PgConnection {
         &'c mut self,
         sql: String,
         values: Vec<Value<'c>>,
-        limit: Option<Duration>,
     ) -> BoxFuture<'c, Result<Vec<Row>, Error>> {
-        Box::pin(within(limit, async move {
+        Box::pin(async move {
             // sqlx prepares a statement in one round trip and runs it in another. Outside a
             // transaction, PgBouncer could send them to different sessions.
-            let mut transaction = Driver::begin(self).await?;
+            let mut transaction = Driver::begin(self, None).await?;
             let rows = Self::handle(&mut transaction).query(sql, values).await?;
             transaction.commit().await.map_err(Error::at_commit)?;
             Ok(rows)
-        }))
+        })
     }
 
-    /// sqlx cannot close a borrowed connection. Its pool only takes one back that has answered a ping.
-    fn abandon(&mut self) {}
+    fn ping(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// sqlx cannot. Its pool only takes a connection back that has answered a ping.
+    fn close(&mut self) {}
+}
+
+async fn execute(connection: &mut PgConnection, sql: String) -> Result<(), sqlx::Error> {
+    sqlx::raw_sql(AssertSqlSafe(sql))
+        .execute(connection)
+        .await
+        .map(drop)
+}
+
+/// A statement whose future was dropped, as at a timeout, has left its error unread, and the next one
+/// would report it. A broken connection fails again then.
+async fn skip_abandoned_answers(connection: &mut PgConnection) {
+    _ = connection.flush().await;
 }

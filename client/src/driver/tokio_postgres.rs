@@ -1,14 +1,15 @@
 //! tokio-postgres.
 
-use std::{mem, time::Duration};
+use std::mem;
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{io, task::unconstrained};
 use tokio_postgres::{
-    Client, NoTls, Transaction,
+    Client, Config, IsolationLevel, NoTls, Transaction,
     types::{ToSql, Type},
 };
 
-use super::{Driver, Executor, Row, Value};
+use super::{Driver, Executor, Isolation, Row, Value};
 use crate::{
     deadline::{DEADLINE, within},
     error::Error,
@@ -58,12 +59,31 @@ impl<'t> Executor<'t> for &'t Transaction<'_> {
 
 impl Driver for Client {
     type Transaction<'c> = Transaction<'c>;
+    type Db<'c> = Transaction<'c>;
     type Handle<'t> = &'t Transaction<'t>;
 
-    fn begin(&mut self) -> BoxFuture<'_, Result<Transaction<'_>, Error>> {
+    fn begin(
+        &mut self,
+        isolation: Option<Isolation>,
+    ) -> BoxFuture<'_, Result<Transaction<'_>, Error>> {
+        let builder = self.build_transaction();
+        let builder = match isolation {
+            None => builder,
+            Some(Isolation::ReadCommitted) => {
+                builder.isolation_level(IsolationLevel::ReadCommitted)
+            }
+            Some(Isolation::RepeatableRead) => {
+                builder.isolation_level(IsolationLevel::RepeatableRead)
+            }
+            Some(Isolation::Serializable) => builder.isolation_level(IsolationLevel::Serializable),
+        };
         Box::pin(within(DEADLINE, async {
-            self.transaction().await.map_err(Error::database)
+            builder.start().await.map_err(Error::database)
         }))
+    }
+
+    fn db<'t, 'c>(transaction: &'t mut Self::Transaction<'c>) -> &'t mut Self::Db<'c> {
+        transaction
     }
 
     fn handle<'t>(transaction: &'t mut Transaction<'_>) -> &'t Transaction<'t> {
@@ -73,16 +93,23 @@ impl Driver for Client {
     fn commit<'c>(
         transaction: Self::Transaction<'c>,
         check: String,
+        _: bool,
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
-            let commit = format!("{check}; COMMIT");
-            transaction
-                .batch_execute(&commit)
+            end(transaction, format!("{check}; COMMIT"))
                 .await
-                .map_err(Error::at_commit)?;
-            // The transaction is over. Its destructor does not know that and would send ROLLBACK.
-            mem::forget(transaction);
-            Ok(())
+                .map_err(Error::at_commit)
+        })
+    }
+
+    fn roll_back<'c>(
+        transaction: Self::Transaction<'c>,
+        check: String,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(async move {
+            end(transaction, format!("{check}; ROLLBACK"))
+                .await
+                .map_err(Error::database)
         })
     }
 
@@ -90,28 +117,34 @@ impl Driver for Client {
         &'c mut self,
         sql: String,
         values: Vec<Value<'c>>,
-        limit: Option<Duration>,
     ) -> BoxFuture<'c, Result<Vec<Row>, Error>> {
-        Box::pin(within(limit, async move {
-            if limit.is_none() {
-                // Sent together with the statement, it could make PgBouncer release the session too early.
-                within(DEADLINE, async {
-                    self.batch_execute("").await.map_err(Error::database)
-                })
-                .await?;
-            }
+        Box::pin(async move {
             let values: Vec<_> = values.iter().map(Value::typed).collect();
             Row::all(self.query_typed(&sql, &values).await)
-        }))
+        })
     }
 
-    fn abandon(&mut self) {
-        let token = self.cancel_token();
-        // This fails if the connection requires TLS.
-        tokio::spawn(
-            async move { tokio::time::timeout(DEADLINE, token.cancel_query(NoTls)).await },
-        );
-        // The crate `postgres` closes its client in this way. Pools then see `is_closed()`.
-        self.__private_api_close();
+    /// Sent together with the next statement, it could make PgBouncer release the session too early.
+    fn ping(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { self.batch_execute("").await.map_err(Error::database) })
     }
+
+    /// A client can only be closed by dropping it. So one that is closed already takes its place, and its
+    /// pool sees `is_closed()`. That one has talked to a buffer instead of a server.
+    fn close(&mut self) {
+        /// AuthenticationOk and ReadyForQuery.
+        const GREETING: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
+        let (mut config, buffer) = (Config::new(), io::join(GREETING, io::sink()));
+        let connecting = unconstrained(config.user("none").connect_raw(buffer, NoTls));
+        if let Some(Ok((closed, _))) = connecting.now_or_never() {
+            *self = closed;
+        }
+    }
+}
+
+/// Runs statements that end the transaction. After an error, its destructor sends ROLLBACK.
+async fn end(transaction: Transaction<'_>, sql: String) -> Result<(), tokio_postgres::Error> {
+    transaction.batch_execute(&sql).await?;
+    mem::forget(transaction);
+    Ok(())
 }

@@ -6,12 +6,9 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value as Json;
 
 use crate::{
-    deadline::within,
     driver::{Driver, Executor, Row, Value},
-    error::{Conflicts, Error},
+    error::Error,
     message::{Message, RecordNumber},
-    outcome::Work,
-    session::SESSION,
 };
 
 /// The inbox accepts up to 1,000 years, and the server compares intervals with years of 360 days.
@@ -21,10 +18,10 @@ const LONGEST_INTERVAL: Duration = Duration::from_hours(1000 * 360 * 24);
 #[must_use = "a call does nothing until it is run"]
 pub struct Call<'a, T> {
     /// The placeholder `@.` stands for the schema.
-    sql: Cow<'static, str>,
+    pub(super) sql: Cow<'static, str>,
     schema: Option<&'a str>,
-    values: Vec<Value<'a>>,
-    read: fn(Vec<Row>) -> Result<T, Error>,
+    pub(super) values: Vec<Value<'a>>,
+    pub(super) read: fn(Vec<Row>) -> Result<T, Error>,
 }
 
 impl<'a, T> Call<'a, T> {
@@ -89,49 +86,13 @@ impl<'a, T> Call<'a, T> {
         )?)
     }
 
-    /// Sets `lock_timeout` for the rest of the transaction, without a round trip. The lateral
-    /// reference makes the server do that first.
-    pub(crate) fn with_lock_timeout(mut self, limit: Duration) -> Self {
-        let sql = format!(
-            "SELECT q.* FROM (SELECT pg_catalog.set_config('lock_timeout', '{}', true) OFFSET 0) AS s (v),
-             LATERAL (SELECT * FROM ({}) AS q WHERE s.v IS NOT NULL OFFSET 0) AS q",
-            limit.as_millis(),
-            self.sql
-        );
-        self.sql = sql.into();
-        self
-    }
-
-    /// Runs a call that takes messages, within the limits of the transaction, and notes its session.
-    pub(crate) async fn take_in<D: Driver>(mut self, work: &mut Work<'_, D>) -> Result<T, Error> {
-        if let Some(limit) = work.lock_timeout {
-            self = self.with_lock_timeout(limit);
-        }
-        self.sql = format!("SELECT q.*, {SESSION} FROM ({} OFFSET 0) AS q", self.sql).into();
-        let (sql, limit) = (self.sql(), work.limit);
-        let mut rows = within(limit, work.handle().query(sql, self.values)).await?;
-        for session in rows.iter_mut().filter_map(|it| it.bytes.pop().flatten()) {
-            work.session = serde_json::from_slice(&session)?;
-        }
-        (self.read)(rows)
-    }
-
-    /// Runs the call in a transaction of its own, and again after a conflict.
-    pub(crate) async fn autocommit(
-        self,
-        connection: &mut impl Driver,
-        limit: Option<Duration>,
-    ) -> Result<T, Error> {
-        let mut conflicts = Conflicts::new();
-        loop {
-            match connection
-                .autocommit(self.sql(), self.values.clone(), limit)
-                .await
-            {
-                Err(error) if conflicts.may_retry(&error).await => {}
-                rows => return (self.read)(rows?),
-            }
-        }
+    /// Runs the call in a transaction of its own.
+    pub(crate) async fn autocommit(&self, connection: &mut impl Driver) -> Result<T, Error> {
+        (self.read)(
+            connection
+                .autocommit(self.sql(), self.values.clone())
+                .await?,
+        )
     }
 
     pub(crate) fn sql(&self) -> String {

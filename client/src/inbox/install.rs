@@ -11,6 +11,10 @@ use crate::{
 /// The inbox as an SQL file. It runs in any database, without an extension.
 const SCRIPT: &str = include_str!("../../inbox.sql");
 
+/// The script travels as a parameter, because sqlx and the server log the whole text of a slow statement.
+const RUN_SCRIPT: &str =
+    "DO $$ BEGIN EXECUTE pg_catalog.current_setting('inbox_install.script'); END $$";
+
 /// Returns a row if the schema has this version or a newer one. Every role can read the catalog.
 const IS_CURRENT: &str = "
     SELECT 'true' FROM pg_catalog.pg_namespace n
@@ -60,15 +64,20 @@ pub(crate) async fn install_in<D: Driver>(
 }
 
 async fn attempt<D: Driver>(connection: &mut D, schema: Option<&str>) -> Result<(), Error> {
-    let mut transaction = connection.begin().await?;
+    let mut transaction = connection.begin(None).await?;
     let values = vec![
         Value::Text(schema.map(Into::into)),
         text(env!("CARGO_PKG_VERSION")),
     ];
     let current = D::handle(&mut transaction).query(IS_CURRENT.to_owned(), values);
     if current.await?.is_empty() {
-        let set = "SELECT pg_catalog.set_config('inbox_install.' || $1, $2, true)";
-        for (name, value) in [("keep_newer", Some("on")), ("schema", schema)] {
+        let set =
+            "SELECT pg_catalog.left(pg_catalog.set_config('inbox_install.' || $1, $2, true), 0)";
+        for (name, value) in [
+            ("keep_newer", Some("on")),
+            ("schema", schema),
+            ("script", Some(SCRIPT)),
+        ] {
             if let Some(value) = value {
                 D::handle(&mut transaction)
                     .query(set.to_owned(), vec![text(name), text(value)])
@@ -76,8 +85,8 @@ async fn attempt<D: Driver>(connection: &mut D, schema: Option<&str>) -> Result<
             }
         }
         D::handle(&mut transaction)
-            .query(SCRIPT.to_owned(), Vec::new())
+            .query(RUN_SCRIPT.to_owned(), Vec::new())
             .await?;
     }
-    D::commit(transaction, CHECK_TRANSACTION.to_owned()).await
+    D::commit(transaction, CHECK_TRANSACTION.to_owned(), false).await
 }

@@ -5,9 +5,11 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::call::{Call, Recorded, Retries, interval, number, read_json, read_stored, text};
-use crate::{
+use super::{
+    call::{Call, Recorded, Retries, interval, number, read_json, read_stored, text},
     delivery::Delivery,
+};
+use crate::{
     driver::{Row, Value},
     error::Error,
     message::{InstanceNumber, Message, RecordNumber},

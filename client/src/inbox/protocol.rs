@@ -4,9 +4,11 @@ use std::{borrow::Cow, time::Duration};
 
 use serde::Deserialize;
 
-use super::call::{Call, Recorded, Retries, interval, read_json, read_stored, text};
-use crate::{
+use super::{
+    call::{Call, Recorded, Retries, interval, read_json, read_stored, text},
     delivery::{BATCH_LIMIT, Delivery},
+};
+use crate::{
     driver::{Row, Value},
     error::Error,
     message::{Message, PolledBy},

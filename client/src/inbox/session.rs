@@ -1,13 +1,60 @@
-//! Statements about the session of a take.
+//! Statements about the session in which a take runs, and about its settings.
 
 use std::time::Duration;
 
+use serde::Deserialize;
+use tracing::warn;
+
 use super::call::{Call, number, read_json, text};
 use crate::{
-    driver::Value,
+    deadline::{DEADLINE, within},
+    driver::{Driver, Executor, Value},
     error::Error,
-    session::{SESSION, Session},
 };
+
+/// Returns a [`Session`] as JSON. The row type of one of its tables tells inboxes in one database
+/// apart, whether the `search_path` or the consumer has named the schema.
+const SESSION: &str = "pg_catalog.convert_to(pg_catalog.json_build_array(
+    pg_catalog.concat_ws(' ', pg_catalog.inet_server_addr(), pg_catalog.current_setting('port'),
+        pg_catalog.current_database(), pg_catalog.pg_typeof(NULL::@.sequence_type)::oid),
+    pg_catalog.pg_backend_pid(), pg_catalog.pg_current_xact_id_if_assigned()::text)::text, 'UTF8')";
+
+/// The server's side of a transaction.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Session {
+    /// The server, the database and the schema. One consumer may get connections to several inboxes,
+    /// in which the same id means different messages (W21).
+    pub(crate) inbox: String,
+    pid: i32,
+    /// The id of the transaction, if it has written.
+    transaction: Option<String>,
+    /// Whether its COMMIT has been sent.
+    #[serde(skip)]
+    pub(crate) is_committing: bool,
+}
+
+/// The SQLSTATE of a failed [`Session::assertion`].
+pub(crate) const ASSERTION_FAILED: &str = "22P02";
+
+impl Session {
+    pub(crate) fn has_written(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    /// Returns a statement that fails if the transaction has ended. It has neither parameters nor a
+    /// result, so that it can be sent together with ROLLBACK.
+    pub(crate) fn assertion(&self) -> String {
+        let id = self.transaction.as_deref().unwrap_or_default();
+        format!(
+            "SELECT (CASE WHEN pg_catalog.concat(pg_catalog.pg_current_xact_id_if_assigned()) <> '{id}'
+                 THEN 'the handler has ended its transaction' END)::boolean"
+        )
+    }
+
+    fn transaction(&self) -> Value<'_> {
+        Value::Text(self.transaction.as_deref().map(Into::into))
+    }
+}
 
 /// Returns the session without taking a message.
 pub(crate) fn current<'a>() -> Call<'a, Session> {
@@ -15,41 +62,128 @@ pub(crate) fn current<'a>() -> Call<'a, Session> {
     Call::new(sql, [], read_json)
 }
 
+/// Runs a call that takes messages, and notes its session in the same round trip.
+pub(crate) async fn run_and_note<'t, T>(
+    mut call: Call<'t, T>,
+    executor: impl Executor<'t>,
+    session: &mut Session,
+) -> Result<T, Error> {
+    call.sql = format!("SELECT q.*, {SESSION} FROM ({} OFFSET 0) AS q", call.sql).into();
+    let mut rows = executor.query(call.sql(), call.values).await?;
+    for json in rows.iter_mut().filter_map(|it| it.bytes.pop().flatten()) {
+        *session = serde_json::from_slice(&json)?;
+    }
+    (call.read)(rows)
+}
+
 /// Fails if the transaction of the take has been aborted or ended.
 pub(crate) fn check(session: &Session) -> Call<'_, ()> {
     Call::new(
         "SELECT (pg_catalog.pg_current_xact_id_if_assigned()::text IS NOT DISTINCT FROM $1)::text",
-        [Value::Text(session.transaction.as_deref().map(Into::into))],
+        [session.transaction()],
         |rows| {
-            let ended = || Error::database("the handler has ended its transaction");
+            let ended = || Error::database("the transaction of the take is over");
             read_json::<bool>(rows)?.then_some(()).ok_or_else(ended)
         },
     )
 }
 
-/// Ends another session if it is still in the transaction of its take, and waits up to 5 seconds
-/// for that. The pid alone would not do, because a pooler gives the session to others afterwards.
-pub(crate) fn end(session: &Session) -> Call<'_, ()> {
-    Call::new(
+/// Ends the session of a connection that was closed, with its statement, if it is still in the transaction
+/// of its take. The pid alone would not do, because a pooler gives the session to others afterwards. A
+/// COMMIT that has arrived goes on, because it may be waiting for the synchronous standby (W40).
+///
+/// It waits up to 5 seconds for the end, and fails only if its own connection is useless.
+pub(crate) async fn end(connection: &mut impl Driver, session: &Session) -> Result<(), Error> {
+    if !session.has_written() {
+        return Ok(());
+    }
+    let call = Call::new(
         // Only the session's own role may end it.
-        "SELECT pg_catalog.set_config('role', 'none', true)
-             || pg_catalog.pg_terminate_backend(l.pid, 5000)::text
+        "SELECT pg_catalog.set_config('role', 'none', true) || pg_catalog.pg_terminate_backend(l.pid, 5000)::text
          FROM pg_catalog.pg_locks AS l
-         WHERE l.pid = $1::integer AND l.transactionid = $2::xid8::xid AND l.mode = 'ExclusiveLock'",
-        [
-            number(Some(session.pid.into())),
-            Value::Text(session.transaction.as_deref().map(Into::into)),
-        ],
+         WHERE l.pid = $1::integer AND l.transactionid = $2::xid8::xid AND l.mode = 'ExclusiveLock'
+           AND (NOT $3::boolean OR (SELECT a.state FROM pg_catalog.pg_stat_get_activity(l.pid) AS a) ^@ 'idle')",
+        [number(Some(session.pid.into())), session.transaction(), text(session.is_committing.to_string())],
         |_| Ok(()),
-    )
+    );
+    match within(DEADLINE, call.autocommit(connection)).await {
+        Err(error) if !error.needs_new_connection() => {
+            warn!(
+                sqlstate = error.sqlstate(),
+                "an abandoned session could not be ended"
+            );
+            Ok(())
+        }
+        result => result,
+    }
 }
 
-/// Limits how long each of the following statements of the transaction may run.
-pub(crate) fn limit_statements<'a>(limit: Duration) -> Call<'a, ()> {
-    let milliseconds = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
-    Call::new(
-        "SELECT pg_catalog.set_config('statement_timeout', $1, true)",
-        [text(milliseconds.max(1).to_string())],
-        |_| Ok(()),
-    )
+pub(crate) fn end_own<'a>() -> Call<'a, ()> {
+    let sql = "SELECT pg_catalog.set_config('role', 'none', true),
+        pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid())";
+    Call::new(sql, [], |_| Ok(()))
+}
+
+/// A setting for the rest of a transaction.
+#[derive(Clone, Copy)]
+pub(crate) enum Setting {
+    /// [`RESTORE_LOCK_TIMEOUT`] undoes it.
+    LockTimeout(Duration),
+    /// The session's own limit stays if it is shorter.
+    IdleTimeout(Duration),
+    StatementTimeout(Duration),
+    /// The COMMIT does not wait for a standby.
+    LocalCommit,
+}
+
+/// `SET lock_timeout TO DEFAULT` would lose a value that the pool has set for the session.
+pub(crate) const RESTORE_LOCK_TIMEOUT: &str = "SELECT pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('inbox_handler.lock_timeout'), true)";
+
+impl Setting {
+    fn sql(self) -> String {
+        const IDLE: &str = "idle_in_transaction_session_timeout";
+        let set =
+            |name, value: String| format!("pg_catalog.set_config('{name}', ({value})::text, true)");
+        let get = |name| format!("pg_catalog.current_setting('{name}')");
+        let milliseconds = |it: Duration| {
+            i32::try_from(it.as_millis())
+                .unwrap_or(i32::MAX)
+                .max(1)
+                .to_string()
+        };
+        match self {
+            Self::LockTimeout(limit) => {
+                let keep = set("inbox_handler.lock_timeout", get("lock_timeout"));
+                format!("{keep}, {}", set("lock_timeout", milliseconds(limit)))
+            }
+            Self::IdleTimeout(limit) => {
+                let own = format!(
+                    "NULLIF(EXTRACT(epoch FROM {}::interval) * 1000, 0)",
+                    get(IDLE)
+                );
+                set(
+                    IDLE,
+                    format!("LEAST({own}, {})::integer", milliseconds(limit)),
+                )
+            }
+            Self::StatementTimeout(limit) => set("statement_timeout", milliseconds(limit)),
+            Self::LocalCommit => set("synchronous_commit", "'local'".to_owned()),
+        }
+    }
+}
+
+impl<T> Call<'_, T> {
+    /// Applies settings without a round trip. The lateral reference makes the server do that first.
+    pub(crate) fn with_settings(mut self, settings: &[Setting]) -> Self {
+        if !settings.is_empty() {
+            let settings = Vec::from_iter(settings.iter().map(|it| it.sql())).join(", ");
+            let sql = format!(
+                "SELECT q.* FROM (SELECT ARRAY[{settings}] OFFSET 0) AS s (v),
+                 LATERAL (SELECT * FROM ({}) AS q WHERE s.v IS NOT NULL OFFSET 0) AS q",
+                self.sql
+            );
+            self.sql = sql.into();
+        }
+        self
+    }
 }

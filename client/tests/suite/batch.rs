@@ -231,7 +231,7 @@ async fn a_batch_may_exceed_the_limit_of_the_sql_functions() {
     for consumer in [Consumer::new("stream"), Consumer::sequence("stream")] {
         let inbox = Inbox::with_stream();
         let (mut client, messages) = (inbox.connect().await, stream(10_002, 1000));
-        consumer
+        _ = consumer
             .process_batch(&mut client, &messages, write_all)
             .await;
         assert_stream(&inbox.ledger(), 10_002, 1000);

@@ -6,8 +6,8 @@ use inbox_test_support::{
     pgbouncer::{pgbouncer, through},
 };
 use sequential_inbox_client::{Begun, Connection, Consumer, HandlerError, Message, Status, inbox};
+use sqlx::migrate::{Migration, MigrationType, Migrator};
 use sqlx::{Connection as _, PgConnection, PgPool, SqlSafeStr, postgres::PgConnectOptions};
-use sqlx_core::migrate::{Migration, MigrationType, Migrator};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

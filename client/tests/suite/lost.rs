@@ -290,3 +290,34 @@ async fn a_timeout_in_a_statement_of_sqlx_is_recorded() {
     );
     assert_eq!(inbox.count("inbox_lookup('effects', 'evt-1')"), 0);
 }
+
+/// The handler swallows the error, so only the check before COMMIT notices the loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_with_sqlx_records_a_loss_that_its_handler_has_not_noticed() {
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let consumer = Consumer::new("stream")
+        .stop_with(stop.clone())
+        .give_up_after(1)
+        .lease(HOUR);
+    consumer
+        .put(&mut inbox.connect().await, &stream(1, 1)[0])
+        .await
+        .unwrap();
+    let pool = PgPoolOptions::new().connect_lazy_with(sqlx_options(&inbox));
+    let workers = tokio::spawn(async move {
+        let working = consumer.work(
+            || pool.acquire(),
+            1,
+            |tx, _| {
+                Box::pin(async {
+                    _ = sqlx::query(DISCONNECT).execute(tx).await;
+                    Ok(())
+                })
+            },
+        );
+        working.await
+    });
+    inbox.wait_for(1, "inbox_dead_letters");
+    stop.cancel();
+    assert_eq!(workers.await.unwrap().unwrap().failed, 1);
+}

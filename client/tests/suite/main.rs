@@ -1,5 +1,6 @@
-//! The client against a real server. Everything is tested with tokio-postgres. `drivers` repeats a
-//! representative part with the other drivers, with pools and through PgBouncer.
+//! The client against a real server. The conformance suite has the rules for `Inbox` and its consumers, and
+//! `consumer`, `ended`, `round_trips` and `telemetry` add what is special in Rust. The other modules test the calls
+//! of `inbox` and the old `Consumer`: with tokio-postgres, and in `drivers` also with sqlx and PgBouncer.
 
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -9,12 +10,13 @@ mod begin;
 mod calls;
 mod commit;
 mod conflicts;
+mod consumer;
 mod drivers;
+mod ended;
 mod examples;
 mod failures;
 mod identity;
 mod limits;
-mod locks;
 mod log;
 mod lost;
 mod order;
@@ -23,6 +25,7 @@ mod protocol;
 mod round_trips;
 mod setting;
 mod sweep;
+mod telemetry;
 mod tenant;
 mod verdicts;
 mod worker;

@@ -50,7 +50,10 @@ async fn g4_a_handler_that_ends_or_aborts_its_transaction_has_failed() {
                 })
             })
             .await;
-        assert!(result.unwrap_err().is_stored(), "{sql}");
+        match sql {
+            "SELECT 1 / 0" => assert!(result.unwrap_err().is_stored()),
+            _ => assert_eq!(result.unwrap().status, Status::DeadLetter, "{sql}"),
+        }
     }
     assert_eq!(inbox.count("ledger"), 0);
 }

@@ -1,6 +1,7 @@
 //! Over a network, the number of requests decides the throughput.
 
 use std::{
+    mem,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -8,15 +9,24 @@ use std::{
     time::Duration,
 };
 
-use inbox_test_support::cluster;
-use sequential_inbox_client::Consumer;
+use deadpool_postgres::{Manager, Pool};
+use inbox_test_support::{cluster, wait_for};
+use sequential_inbox_client::{
+    Consumer, HandlerError, Inbox as Schema, Message,
+    consumer::{self, Outcome},
+};
+use sqlx::{PgConnection, postgres::PgPoolOptions};
 use tokio::{
     io::{self, AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
+    task::block_in_place,
 };
-use tokio_postgres::{Client, Config, NoTls};
+use tokio_postgres::{Client, Config, NoTls, Transaction};
 
-use crate::setting::{Inbox, assert_stream, poisoned, stream, write_all};
+use crate::{
+    drivers::sqlx_options,
+    setting::{Inbox, assert_stream, poisoned, stream, write_all},
+};
 
 /// Returns a session, and a function that returns the number of its requests since the last call.
 /// ROLLBACK does not count, because the client does not wait for it.
@@ -59,7 +69,7 @@ async fn a_batch_needs_one_round_trip_for_the_inbox() {
         let (mut client, requests) = counted(&inbox).await;
         let messages = stream(402, 1000);
         // The first message of a type also checks its sequence.
-        consumer
+        _ = consumer
             .process_batch(&mut client, &messages[400..401], write_all)
             .await;
         requests();
@@ -75,7 +85,7 @@ async fn a_batch_needs_one_round_trip_for_the_inbox() {
             (100..200, true, 10),
             (200..300, false, 54),
         ] {
-            consumer
+            _ = consumer
                 .process_batch(&mut client, &messages[part], |tx, it| {
                     poisoned(tx, it, &["150", "299"], is_named)
                 })
@@ -101,12 +111,12 @@ async fn a_backlog_is_swept_or_drained_in_batches() {
             .fail(&mut client, &messages[0], "no")
             .await
             .unwrap();
-        consumer
+        _ = consumer
             .process_batch(&mut client, &messages[1..], write_all)
             .await;
         requests();
         if is_redelivered {
-            consumer
+            _ = consumer
                 .process_batch(&mut client, &messages[..1], write_all)
                 .await;
             assert_eq!(requests(), 4 + 3 * 5 + 1);
@@ -157,4 +167,123 @@ async fn the_content_of_a_stored_message_is_not_sent_back() {
         inbox.count(&format!("sequenced_message WHERE length(payload) = {SIZE}")),
         1
     );
+}
+
+/// Returns the port of a proxy, and how often a client has spoken after the server.
+async fn counting_proxy() -> (u16, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (port, trips) = (
+        listener.local_addr().unwrap().port(),
+        Arc::<AtomicUsize>::default(),
+    );
+    let counter = Arc::clone(&trips);
+    tokio::spawn(async move {
+        let mut client = listener.accept().await?.0;
+        let mut server = TcpStream::connect((cluster().host(), cluster().port())).await?;
+        let (mut request, mut answer, mut has_answered) = ([0; 8192], [0; 8192], true);
+        loop {
+            tokio::select! {
+                Ok(length @ 1..) = client.read(&mut request) => {
+                    counter.fetch_add(mem::take(&mut has_answered).into(), SeqCst);
+                    server.write_all(&request[..length]).await?;
+                }
+                Ok(length @ 1..) = server.read(&mut answer) => {
+                    has_answered = true;
+                    client.write_all(&answer[..length]).await?;
+                }
+                else => return io::Result::Ok(()),
+            }
+        }
+    });
+    (port, trips)
+}
+
+/// Returns the round trips of a message after the first one, with and without a timeout. It waits until the pool
+/// has its only connection back.
+async fn trips_of<P: consumer::Pool>(
+    consumer: consumer::Consumer<P>,
+    trips: &AtomicUsize,
+    wait: impl AsyncFn(),
+) -> [usize; 2] {
+    let (hasty, mut counts) = (
+        consumer.clone().timeout(Duration::from_secs(600)),
+        Vec::new(),
+    );
+    for (consumer, message) in [&consumer, &consumer, &hasty, &hasty]
+        .into_iter()
+        .zip(stream(4, 4))
+    {
+        assert_eq!(
+            consumer.process(&message).await.unwrap(),
+            Outcome::Processed
+        );
+        wait().await;
+        counts.push(trips.swap(0, SeqCst));
+    }
+    [counts[1], counts[3]]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn process_needs_four_round_trips_with_tokio_postgres() {
+    async fn handler(
+        db: &mut Transaction<'_>,
+        _: &Message<'_>,
+        (): (),
+    ) -> Result<(), HandlerError> {
+        Ok(db.batch_execute("INSERT INTO ledger VALUES ('')").await?)
+    }
+    let (inbox, (port, trips)) = (Inbox::with_stream(), counting_proxy().await);
+    let (direct, mut config) = (
+        inbox.database().dsn().parse::<Config>().unwrap(),
+        Config::new(),
+    );
+    config
+        .host("127.0.0.1")
+        .port(port)
+        .user(direct.get_user().unwrap())
+        .dbname(inbox.database().name());
+    let pool = Pool::builder(Manager::new(config, NoTls))
+        .max_size(1)
+        .build()
+        .unwrap();
+    let consumer = Schema::new(pool)
+        .schema("public")
+        .consumer("stream", handler, ());
+    assert_eq!(
+        trips_of(consumer, &trips, async || {}).await,
+        [4; 2],
+        "BEGIN, the take, the handler, COMMIT"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn process_needs_as_many_round_trips_as_a_hand_written_inbox_with_sqlx() {
+    async fn handler(db: &mut PgConnection, _: &Message<'_>, (): ()) -> sqlx::Result<()> {
+        sqlx::query("INSERT INTO ledger VALUES ('')")
+            .execute(db)
+            .await
+            .map(drop)
+    }
+    let (inbox, (port, trips)) = (Inbox::with_stream(), counting_proxy().await);
+    let options = sqlx_options(&inbox)
+        .host("127.0.0.1")
+        .port(port)
+        .ssl_mode(sqlx::postgres::PgSslMode::Disable);
+    let pool = PgPoolOptions::new()
+        .max_connections(1)
+        .test_before_acquire(false)
+        .connect_lazy_with(options);
+    let wait = async || {
+        block_in_place(|| wait_for("the connection", || (pool.num_idle() == 1).then_some(())))
+    };
+    let consumer = Schema::new(pool.clone())
+        .schema("public")
+        .consumer("stream", handler, ());
+    assert_eq!(
+        trips_of(consumer, &trips, wait).await,
+        [4 + 1; 2],
+        "the pool pings each connection that it gets back"
+    );
+    let open = "pg_stat_activity WHERE datname = current_database() AND state ^@ 'idle in'";
+    assert_eq!((inbox.count("ledger"), inbox.count(open)), (4, 0));
 }

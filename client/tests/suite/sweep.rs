@@ -16,13 +16,13 @@ async fn each_call_stops_at_the_drain_limit_and_the_next_one_continues() {
         .fail(&mut client, &messages[0], "no")
         .await
         .unwrap();
-    consumer
+    _ = consumer
         .process_batch(&mut client, &messages[1..], write_all)
         .await;
 
     process(&consumer, &mut client, &messages[0]).await;
     assert_eq!(inbox.count("ledger"), 1 + 3);
-    consumer
+    _ = consumer
         .process_batch(&mut client, &messages[13..], write_all)
         .await;
     assert_eq!(inbox.count("ledger"), 1 + 6);
@@ -46,11 +46,11 @@ async fn a_batch_drains_only_its_own_contexts() {
     for message in &messages[..2] {
         consumer.fail(&mut client, message, "no").await.unwrap();
     }
-    consumer
+    _ = consumer
         .process_batch(&mut client, &messages[2..], write_all)
         .await;
     inbox.make_due();
-    consumer
+    _ = consumer
         .process_batch(&mut client, &messages[..1], write_all)
         .await;
     assert_eq!(inbox.ledger(), ["000", "002"]);
@@ -150,7 +150,8 @@ async fn a_message_that_is_deleted_after_the_poll_is_sent_whole() {
     let sweep = consumer.sweep_batch(&mut client, |tx, messages| {
         Box::pin(async move {
             if messages.len() == 2 {
-                tx.batch_execute("ROLLBACK").await?;
+                // The error releases the transaction's locks.
+                _ = tx.batch_execute("SELECT 1 / 0").await;
                 other.batch_execute("SELECT inbox_reset()").await?;
                 return Err("the halves are taken again".into());
             }

@@ -11,7 +11,10 @@ use deadpool_postgres::Pool;
 use inbox_test_support::{Database, start_cluster, wait_for};
 use sequential_inbox_client::{Consumer, Error, Swept};
 use sqlx::PgPool;
-use tokio::task::{JoinHandle, block_in_place};
+use tokio::{
+    sync::{Barrier, Notify},
+    task::{JoinHandle, block_in_place},
+};
 use tokio_postgres::{Client, types::Type};
 use tokio_util::sync::CancellationToken;
 
@@ -328,4 +331,36 @@ async fn g5_a_handler_that_breaks_its_batch_harms_no_other_message() {
         );
         assert_eq!(effects, (sent - 1, sent - 1), "{fault}");
     }
+}
+
+/// All workers share one task, so the healthy handler cannot go on while the other one blocks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_that_blocks_does_not_use_up_the_timeout_of_others() {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let (inbox, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let consumer = consumer(&stop).timeout(TIMEOUT).give_up_after(1);
+    consumer
+        .put_batch(&mut inbox.connect().await, &stream(2, 2))
+        .await
+        .unwrap();
+    let (pool, both, has_blocked) = (inbox.pool(2), Barrier::new(2), Notify::new());
+    let working = consumer.work(
+        || pool.get(),
+        2,
+        |tx, message| {
+            Box::pin(async {
+                both.wait().await;
+                if message.id == "000" {
+                    block_in_place(|| std::thread::sleep(TIMEOUT + Duration::from_secs(1)));
+                    has_blocked.notify_one();
+                    stop.cancel();
+                    return Ok(());
+                }
+                has_blocked.notified().await;
+                write(tx, message).await
+            })
+        },
+    );
+    assert_eq!(working.await.unwrap().failed, 0);
+    assert_eq!(inbox.ledger(), ["001"]);
 }

@@ -18,7 +18,7 @@ use rdkafka::{
     error::{KafkaError, RDKafkaErrorCode},
     message::{BorrowedMessage, Headers},
 };
-use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message};
+use sequential_inbox_client::{HandlerError, Inbox, Message, consumer::Consumer};
 use serde::Deserialize;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -27,15 +27,17 @@ use tokio::{
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
+/// A shutdown waits for the records that have been fetched, so they are only one batch.
+const BATCH_SIZE: usize = 50;
+
 /// Processes records until the token is cancelled. After an error, start the program again: Kafka
 /// continues with the first record that has not been processed.
 async fn receive(
     kafka: &StreamConsumer,
-    inbox: &Consumer,
-    pool: &Pool,
+    orders: &Consumer<Pool>,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    let mut batches = kafka.stream().ready_chunks(100);
+    let mut batches = kafka.stream().ready_chunks(BATCH_SIZE);
     while let Some(Some(batch)) = stop.run_until_cancelled(batches.next()).await {
         let mut records = Vec::new();
         for record in batch {
@@ -48,7 +50,7 @@ async fn receive(
         }
         let messages: Vec<_> = records.iter().map(read).collect();
         // Later records must not overtake these while the database is down.
-        while let Err(error) = process(inbox, pool, &messages).await {
+        while let Err(error) = orders.process_batch(&messages).await {
             eprintln!("the batch will be repeated: {error}");
             if !pause(stop).await {
                 return Ok(());
@@ -61,48 +63,6 @@ async fn receive(
                 stored => stored?,
             }
         }
-    }
-    Ok(())
-}
-
-/// Returns `Ok` if each message is processed, a duplicate, or stored in the inbox.
-async fn process(
-    inbox: &Consumer,
-    pool: &Pool,
-    messages: &[Message<'_>],
-) -> Result<(), HandlerError> {
-    let mut client = pool.get().await?;
-    for result in inbox.process_batch(&mut client, messages, handle).await {
-        if let Err(error) = result
-            && !error.is_stored()
-        {
-            return Err(error.into());
-        }
-    }
-    Ok(())
-}
-
-/// Processes stored messages. It has its own connection, so a backlog does not delay the broker.
-async fn sweep(
-    inbox: &Consumer,
-    pool: &Pool,
-    stop: &CancellationToken,
-) -> Result<(), HandlerError> {
-    // A sweep skips a context that the reader has locked for a moment, so the first waits are short.
-    let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(1));
-    let mut wait = longest;
-    while stop.run_until_cancelled(sleep(wait)).await.is_some() {
-        let swept = async {
-            Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
-        };
-        wait = match swept.await {
-            Ok(swept) if swept.processed > 0 => shortest,
-            Ok(_) => longest.min(2 * wait),
-            Err(error) => {
-                eprintln!("the sweep will be repeated: {error}");
-                longest
-            }
-        };
     }
     Ok(())
 }
@@ -157,30 +117,23 @@ struct Item {
     sku: i32,
 }
 
-/// Your business logic. Naming the message that failed spares the client a search for it.
-fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
-    Box::pin(async move {
-        // A tombstone only deletes its key from a compacted topic, and reserves nothing.
-        let messages: Vec<_> = messages.iter().filter(|it| !it.is_tombstone).collect();
-        let mut skus = Vec::new();
-        for message in &messages {
-            // If this fails, the message becomes a dead letter at once.
-            skus.push(message.json::<Item>()?.sku);
-        }
-        // Batches of other partitions update the same rows. They deadlock unless all lock them in one order.
-        let lock = "SELECT FROM stock WHERE sku = ANY ($1) ORDER BY sku FOR NO KEY UPDATE";
-        tx.execute(lock, &[&skus]).await?;
-        let reserve = "WITH taken AS (UPDATE stock SET available = available - 1 WHERE sku = $1)
-                       INSERT INTO reservation (sku, message_id, order_id) VALUES ($1, $2, $3)";
-        let reserve = tx.prepare(reserve).await?;
-        for (message, sku) in messages.iter().zip(skus) {
-            let reserved = tx
-                .execute(&reserve, &[&sku, &message.id, &message.context])
-                .await;
-            reserved.map_err(|it| message.failed(it))?;
-        }
-        Ok(())
-    })
+/// Your business logic. Its writes commit together with the message's claim.
+async fn reserve(
+    db: &mut Transaction<'_>,
+    message: &Message<'_>,
+    (): (),
+) -> Result<(), HandlerError> {
+    // A tombstone only deletes its key from a compacted topic, and reserves nothing.
+    if message.is_tombstone {
+        return Ok(());
+    }
+    // If this fails, the message becomes a dead letter at once.
+    let Item { sku } = message.parse()?;
+    let sql = "WITH taken AS (UPDATE stock SET available = available - 1 WHERE sku = $1)
+               INSERT INTO reservation (sku, message_id, order_id) VALUES ($1, $2, $3)";
+    db.execute(sql, &[&sku, &message.id, &message.context])
+        .await?;
+    Ok(())
 }
 
 /// The settings of the Kafka client. The program's arguments add to them.
@@ -209,15 +162,14 @@ async fn main() -> Result<(), HandlerError> {
     }
 
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
-    let pool = Pool::builder(manager).build()?;
+    let pool = Pool::builder(manager).max_size(6).build()?;
     let records: StreamConsumer = settings()?.create()?;
     records.subscribe(&[&env::var("TOPIC")?])?;
-    let inbox = Consumer::new("orders")
-        .in_schema("inbox")
-        .stop_with(stop.clone());
-    tokio::try_join!(
-        receive(&records, &inbox, &pool, &stop),
-        sweep(&inbox, &pool, &stop)
-    )?;
+    let orders = Inbox::new(pool)
+        .consumer("orders", reserve, ())
+        .batch_size(BATCH_SIZE);
+    // Four workers process retries and the records that have waited for them.
+    let workers = async { Ok(orders.work(4, stop.cancelled()).await?) };
+    tokio::try_join!(workers, receive(&records, &orders, &stop))?;
     Ok(())
 }

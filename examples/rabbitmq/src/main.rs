@@ -7,7 +7,7 @@
 //! [`declare`] shows which settings the queue needs. Declare the sequence in a migration:
 //!
 //! ```sql
-//! SELECT inbox_declare_sequence('orders', '30 days', '[
+//! SELECT inbox.inbox_declare_sequence('orders', '30 days', '[
 //!     {"type": "order.placed"},
 //!     {"type": "order.paid", "releaseCondition": {"predecessor": "order.placed"}}]');
 //! ```
@@ -22,10 +22,13 @@ use lapin::{
     options::{BasicAckOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
-use sequential_inbox_client::{Consumer, HandlerError, HandlerFuture, Message};
+use sequential_inbox_client::{HandlerError, Inbox, Message, consumer::Consumer};
 use tokio::time::sleep;
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
+
+/// A shutdown waits for the deliveries that are being processed, so they are only one batch.
+const BATCH_SIZE: usize = 50;
 
 /// Declares the queue, and one for the messages that it cannot deliver.
 pub async fn declare(channel: &Channel) -> lapin::Result<()> {
@@ -53,33 +56,31 @@ pub async fn declare(channel: &Channel) -> lapin::Result<()> {
 /// RabbitMQ delivers everything again that has not been acknowledged.
 pub async fn consume(
     channel: Channel,
-    pool: &Pool,
+    inbox: &Inbox<Pool>,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    let inbox = Consumer::new("orders").stop_with(stop.clone());
-    tokio::try_join!(
-        receive(&channel, &inbox, pool, stop),
-        sweep(&inbox, pool, stop)
-    )?;
+    let orders = inbox.consumer("orders", book, ()).batch_size(BATCH_SIZE);
+    // Four workers process retries and the messages that have waited for their predecessors.
+    let workers = async { Ok(orders.work(4, stop.cancelled()).await?) };
+    tokio::try_join!(workers, receive(&channel, &orders, stop))?;
     Ok(())
 }
 
 async fn receive(
     channel: &Channel,
-    inbox: &Consumer,
-    pool: &Pool,
+    orders: &Consumer<Pool>,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
     // The next batch arrives while one is processed.
-    channel.basic_qos(200, BasicQosOptions::default()).await?;
+    channel.basic_qos(100, BasicQosOptions::default()).await?;
     let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
     let deliveries = channel.basic_consume("orders".into(), "".into(), options, arguments);
-    let mut batches = deliveries.await?.ready_chunks(100);
+    let mut batches = deliveries.await?.ready_chunks(BATCH_SIZE);
     while let Some(batch) = stop.run_until_cancelled(batches.next()).await {
         let batch = batch.ok_or("the queue was deleted")?;
         let deliveries = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
         let messages: Vec<_> = deliveries.iter().map(read).collect();
-        while let Err(error) = process(inbox, pool, &messages).await {
+        while let Err(error) = orders.process_batch(&messages).await {
             eprintln!("the batch will be repeated: {error}");
             if !pause(stop).await {
                 return Ok(());
@@ -88,48 +89,6 @@ async fn receive(
         if let Some(last) = deliveries.last() {
             last.ack(BasicAckOptions { multiple: true }).await?;
         }
-    }
-    Ok(())
-}
-
-/// Returns `Ok` if each message is processed, a duplicate, or stored in the inbox.
-async fn process(
-    inbox: &Consumer,
-    pool: &Pool,
-    messages: &[Message<'_>],
-) -> Result<(), HandlerError> {
-    let mut client = pool.get().await?;
-    for result in inbox.process_batch(&mut client, messages, handle).await {
-        if let Err(error) = result
-            && !error.is_stored()
-        {
-            return Err(error.into());
-        }
-    }
-    Ok(())
-}
-
-/// Processes stored messages. It has its own connection, so a backlog does not delay the broker.
-async fn sweep(
-    inbox: &Consumer,
-    pool: &Pool,
-    stop: &CancellationToken,
-) -> Result<(), HandlerError> {
-    // A sweep skips a context that the reader has locked for a moment, so the first waits are short.
-    let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(1));
-    let mut wait = longest;
-    while stop.run_until_cancelled(sleep(wait)).await.is_some() {
-        let swept = async {
-            Ok::<_, HandlerError>(inbox.sweep_batch(&mut pool.get().await?, handle).await?)
-        };
-        wait = match swept.await {
-            Ok(swept) if swept.processed > 0 => shortest,
-            Ok(_) => longest.min(2 * wait),
-            Err(error) => {
-                eprintln!("the sweep will be repeated: {error}");
-                longest
-            }
-        };
     }
     Ok(())
 }
@@ -176,27 +135,21 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Your business logic. No retry can cure a malformed payload, so it becomes a dead letter at once.
-fn handle<'t>(tx: &'t Transaction<'t>, messages: &'t [&Message<'_>]) -> HandlerFuture<'t> {
-    Box::pin(async move {
-        let (mut orders, mut events, mut amounts) = (Vec::new(), Vec::new(), Vec::new());
-        // A tombstone has no amount to book.
-        for message in messages.iter().filter(|it| !it.is_tombstone) {
-            amounts.push(message.json::<i64>()?);
-            orders.push(&message.context);
-            events.push(&message.message_type);
-        }
-        let sql = "INSERT INTO booking (order_id, event, amount)
-                   SELECT * FROM unnest($1::text[], $2::text[], $3::bigint[])";
-        tx.execute(sql, &[&orders, &events, &amounts]).await?;
-        Ok(())
-    })
+async fn book(db: &mut Transaction<'_>, message: &Message<'_>, (): ()) -> Result<(), HandlerError> {
+    // A tombstone has no amount to book.
+    if let Some(amount) = message.parse::<Option<i64>>()? {
+        let sql = "INSERT INTO booking (order_id, event, amount) VALUES ($1, $2, $3)";
+        db.execute(sql, &[&message.context, &message.message_type, &amount])
+            .await?;
+    }
+    Ok(())
 }
 
 #[tokio::main]
 async fn main() -> Result<(), HandlerError> {
     tracing_subscriber::fmt::init(); // The client logs each failure, without the payload.
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
-    let pool = Pool::builder(manager).build()?;
+    let pool = Pool::builder(manager).max_size(6).build()?;
     let broker = Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;
 
     let stop = CancellationToken::new();
@@ -204,5 +157,5 @@ async fn main() -> Result<(), HandlerError> {
     tokio::spawn(async move { tokio::signal::ctrl_c().await.map(|()| ctrl_c.cancel()) });
     let channel = broker.create_channel().await?;
     declare(&channel).await?;
-    consume(channel, &pool, &stop).await
+    consume(channel, &Inbox::new(pool), &stop).await
 }

@@ -14,7 +14,7 @@ use lapin::{
     options::{BasicPublishOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
 };
-use sequential_inbox_client::HandlerError;
+use sequential_inbox_client::{HandlerError, Inbox};
 use throwaway_broker::Broker;
 use tokio::task::{JoinHandle, block_in_place};
 use tokio_postgres::NoTls;
@@ -91,7 +91,7 @@ async fn consume(
     let (connection, stop) = (connect(broker).await, stop.clone());
     tokio::spawn(async move {
         let (_connection, channel) = connection;
-        example::consume(channel, &pool, &stop).await
+        example::consume(channel, &Inbox::new(pool).schema("public"), &stop).await
     })
 }
 

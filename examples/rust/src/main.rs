@@ -10,27 +10,17 @@
 use std::{env, time::Duration};
 
 use deadpool_postgres::{Manager, Pool};
-use sequential_inbox::{Consumer, HandlerError, Message};
+use sequential_inbox_client::{HandlerError, Inbox, Message};
 use tokio::{signal, time::sleep};
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
 /// Your business logic. Its writes commit together with the message's claim.
-async fn handle(tx: &Transaction<'_>, m: &Message<'_>) -> Result<(), HandlerError> {
+async fn handle(db: &mut Transaction<'_>, m: &Message<'_>, (): ()) -> Result<(), HandlerError> {
     let sql = "INSERT INTO ledger (message_id, context, payload) VALUES ($1, $2, $3)";
     let payload = (!m.is_tombstone).then_some(&m.payload);
-    tx.execute(sql, &[&m.id, &m.context, &payload]).await?;
+    db.execute(sql, &[&m.id, &m.context, &payload]).await?;
     Ok(())
-}
-
-/// Returns `Ok` if the message is processed, a duplicate, or stored in the inbox.
-async fn receive(billing: &Consumer, pool: &Pool, m: &Message<'_>) -> Result<(), HandlerError> {
-    let mut client = pool.get().await?;
-    let processing = billing.process(&mut client, m, |tx, m| Box::pin(handle(tx, m)));
-    match processing.await {
-        Err(error) if !error.is_stored() => Err(error.into()),
-        _ => Ok(()),
-    }
 }
 
 #[tokio::main]
@@ -39,9 +29,7 @@ async fn main() -> Result<(), HandlerError> {
     let manager = Manager::new(env::var("DATABASE_URL")?.parse()?, NoTls);
     let pool = Pool::builder(manager).max_size(8).build()?;
     let stop = CancellationToken::new();
-    let billing = Consumer::new("billing")
-        .in_schema("inbox")
-        .stop_with(stop.clone());
+    let billing = Inbox::new(pool).consumer("billing", handle, ());
 
     let ctrl_c = async {
         signal::ctrl_c().await?;
@@ -52,7 +40,7 @@ async fn main() -> Result<(), HandlerError> {
         for id in ["evt-1", "evt-2", "evt-1"] {
             let message = Message::new("order.paid", id, b"{}").context("order-4711");
             while !stop.is_cancelled() {
-                let Err(error) = receive(&billing, &pool, &message).await else {
+                let Err(error) = billing.process(&message).await else {
                     println!("acknowledge {id}");
                     break;
                 };
@@ -63,7 +51,7 @@ async fn main() -> Result<(), HandlerError> {
         Ok(())
     };
     // Four workers process retries and the messages that have waited for them.
-    let workers = billing.work(|| pool.get(), 4, |tx, m| Box::pin(handle(tx, m)));
+    let workers = billing.work(4, stop.cancelled());
     tokio::try_join!(ctrl_c, broker, async { Ok(workers.await?) })?;
     Ok(())
 }

@@ -57,7 +57,7 @@ fn it_survives_a_lost_connection_and_a_failure_and_stops_at_ctrl_c() {
         }
         is_logged.then_some(())
     });
-    assert!(log().contains("failure not recorded"), "{}", log());
+    assert!(log().contains("57P01"), "{}", log());
     database.execute("ALTER TABLE ledger DROP CONSTRAINT fault");
 
     let ledger = wait_for("both messages", || {

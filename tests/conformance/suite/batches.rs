@@ -9,7 +9,7 @@ use inbox_test_support::wait_for;
 
 use crate::{
     contention::Rival,
-    driver::Example,
+    driver::{Example, Trait},
     message::{Message, line, step},
     run::Run,
     server::Edition,
@@ -79,17 +79,26 @@ pub fn a_failure_is_not_recorded_from_a_batch(run: &mut Run, kind: &str) {
     }
 }
 
+/// Returns the outcome of a message whose handler has this fault.
+fn outcome_after(run: &Run, fault: &str) -> &'static str {
+    let is_final = ["commit", "rollback"].contains(&fault) && run.example.has(Trait::RawConnection);
+    if is_final { "dead_letter" } else { "retry" }
+}
+
+const FORGIVE: &str =
+    "DELETE FROM fault; SELECT inbox.inbox_retry(id) FROM inbox.inbox_dead_letters";
+
 /// After `swallow` the next handler fails, and after `deferred` the COMMIT.
 pub fn only_the_guilty_message_fails(run: &mut Run, kind: &str) {
     for fault in ["raise", "swallow", "deferred", "commit", "rollback"] {
         let messages = for_new_consumer(kind, &format!("guilty-{fault}"), 4);
         run.plan(&messages[1], fault, i32::MAX);
         let outcomes = run.deliver_batch(&messages);
-        let expected = [PROCESSED, "retry", PROCESSED, PROCESSED];
+        let expected = [PROCESSED, outcome_after(run, fault), PROCESSED, PROCESSED];
         assert_eq!(outcomes, expected, "{fault}");
         let attempts: i32 = run.value("SELECT attempts FROM inbox.inbox_messages");
         assert_eq!(attempts, 1, "attempts after {fault}");
-        run.execute("DELETE FROM fault");
+        run.execute(FORGIVE);
         run.expect(&messages[0].consumer, &messages);
     }
 }
@@ -100,8 +109,12 @@ pub fn no_handler_runs_after_the_transaction_has_ended(run: &mut Run, kind: &str
     run.plan(&messages[1], "rollback", i32::MAX);
     run.plan_always(&messages[2], "commit");
     let outcomes = run.deliver_batch(&messages);
-    assert_eq!(outcomes, [PROCESSED, "retry", "retry", PROCESSED]);
-    run.execute("DELETE FROM fault");
+    let failed = outcome_after(run, "rollback");
+    assert_eq!(outcomes, [PROCESSED, failed, failed, PROCESSED]);
+    if run.example.has(Trait::RawConnection) {
+        run.expect_calls(2);
+    }
+    run.execute(FORGIVE);
     run.expect(&messages[0].consumer, &messages);
 }
 

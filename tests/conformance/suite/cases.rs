@@ -48,7 +48,17 @@ pub fn handler_fails_once(run: &mut Run, consumer: &str) {
 
 pub fn handler_spoils_the_transaction(run: &mut Run, consumer: &str) {
     for fault in ["commit", "rollback"] {
-        recover(run, consumer, fault, 2);
+        if run.example.has(Trait::RawConnection) {
+            let messages = steps(consumer, fault);
+            run.plan(&messages[0], fault, 1);
+            run.expect_outcome("deliver", &messages[0], "dead_letter");
+            run.expect(consumer, &[]);
+            run.expect_calls(1);
+            run.resolve_dead_letter(&messages[0], "has ended its transaction", "inbox_retry");
+            run.expect(consumer, &messages[..1]);
+        } else {
+            recover(run, consumer, fault, 2);
+        }
     }
     // PL/pgSQL can only catch an error with a savepoint, which keeps the transaction alive.
     let calls = if run.example == Example::Sql { 1 } else { 2 };

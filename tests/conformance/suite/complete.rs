@@ -85,6 +85,9 @@ pub fn each_failure_uses_an_attempt(run: &mut Run, consumer: &str) {
         "rollback",
         "deferred",
     ] {
+        if ["commit", "rollback"].contains(&fault) && run.example.has(Trait::RawConnection) {
+            continue; // these are dead letters at once
+        }
         let [message, ..] = steps(consumer, &format!("counted-{fault}"));
         run.plan(&message, fault, 1);
         let start = now(run);

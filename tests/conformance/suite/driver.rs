@@ -20,7 +20,9 @@ pub enum Example {
     Java,
     Spring,
     Sql,
-    /// The Rust client, unless `DRIVER` has the command of another one.
+    RustSqlx,
+    RustTokioPostgres,
+    /// The old API of the Rust client, unless `DRIVER` has the command of another one.
     RustOrYours,
 }
 
@@ -32,6 +34,7 @@ pub enum Trait {
     /// Its strings can have them.
     NulCharacters,
     OneConnection,
+    RawConnection,
     StackTraces,
     Cancellation,
     SilentRollback,
@@ -43,7 +46,7 @@ pub enum Trait {
     CommitCallbacks,
     Parser,
     Batches,
-    /// Its `process_batch` follows W35 and W37. That of the Rust client is older, and has a handler of its own.
+    /// Its `process_batch` follows W35 and W37. That of the Rust client's old API has a handler of its own.
     AdaptiveBatches,
     LongDelays,
 }
@@ -52,6 +55,7 @@ impl Trait {
     fn named(name: &str) -> Self {
         match name {
             "one_connection" => Self::OneConnection,
+            "raw_connection" => Self::RawConnection,
             "stack_traces" => Self::StackTraces,
             "cancellation" => Self::Cancellation,
             "silent_rollback" => Self::SilentRollback,
@@ -99,6 +103,7 @@ impl Example {
     pub fn has(self, wanted: Trait) -> bool {
         const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays batches";
         const PYTHON: &str = "dynamic_types signals fork";
+        const RUST: &str = "raw_connection cancellation long_delays batches";
         let yours = env::var("TRAITS").unwrap_or_default();
         let lists: &[&str] = match self {
             Self::Psycopg => &[PACKAGE, PYTHON, "escaping_connection"],
@@ -119,7 +124,8 @@ impl Example {
                 "escaping_connection commit_callbacks cancellation parser",
             ],
             Self::RustOrYours if your_driver().is_some() => &[&yours],
-            Self::RustOrYours => &["one_connection cancellation long_delays batches"],
+            Self::RustOrYours => &[RUST, "one_connection"],
+            Self::RustSqlx | Self::RustTokioPostgres => &[RUST],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
             Self::Java => &["surrogates"],
@@ -139,6 +145,7 @@ impl Example {
     }
 
     pub fn command(self, database: &Database) -> Command {
+        let rust = |api| service(database, env!("CARGO_BIN_EXE_conformance-driver"), &[api]);
         match self {
             Self::Psycopg => python(database, "psycopg_driver"),
             Self::Asyncio => python(database, "asyncio_driver"),
@@ -158,9 +165,11 @@ impl Example {
                 ]);
                 command
             }
+            Self::RustSqlx => rust("sqlx"),
+            Self::RustTokioPostgres => rust("tokio-postgres"),
             Self::RustOrYours => match your_driver() {
                 Some(command) => service(database, "sh", &["-c", &format!("exec {command}")]),
-                None => service(database, env!("CARGO_BIN_EXE_conformance-driver"), &[]),
+                None => rust("legacy"),
             },
             Self::Sql => service(database, "psql", &["--no-psqlrc", "--quiet"]),
         }

@@ -69,6 +69,8 @@ conformance! {
     sqlalchemy_sync: SqlalchemySync => calls, workers, processes;
     typescript: Typescript => calls, workers, processes;
     spring: Spring => calls, workers, processes;
+    rust_sqlx: RustSqlx => calls, workers, processes;
+    rust_tokio_postgres: RustTokioPostgres => calls, workers, processes;
     rust_or_yours: RustOrYours => calls, workers, processes;
     jetstream: Nats => calls;
     webhook: Webhook => calls;

@@ -46,5 +46,7 @@ tests! {
     sqlalchemy_sync: SqlalchemySync => process_with_inbox_sql;
     typescript: Typescript => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
     spring: Spring => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
+    rust_sqlx: RustSqlx => process_with_inbox_sql;
+    rust_tokio_postgres: RustTokioPostgres => batches_with_inbox_sql;
     rust_or_yours: RustOrYours => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
 }

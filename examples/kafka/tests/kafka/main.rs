@@ -95,6 +95,7 @@ fn rust_reads_all_codecs_and_keeps_every_record() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::Rust, 1);
     all_codecs(&mut world);
+    expect_batches(&mut world);
     odd_records(&mut world);
     inbox_test_support::wait_for("the dead letter in the log", || {
         let log = world.instances[0].log();
@@ -177,39 +178,6 @@ fn odd_records(world: &mut World) {
             .iter()
             .all(|it| !it.log().contains("secret"))
     );
-}
-
-#[test]
-fn a_batch_locks_its_rows_in_one_order() {
-    let _servers = share_servers();
-    let mut world = World::start(&CLUSTER, Example::Rust, 0);
-    // After its `lock_timeout`, the batch would roll back and be split. Reading this view turns the timeout off, so the
-    // batch keeps its locks until the test has checked them.
-    world.execute(
-        "ALTER TABLE stock RENAME TO stock_rows;
-         CREATE VIEW stock AS SELECT * FROM stock_rows WHERE set_config('lock_timeout', '0', true) = '0'",
-    );
-    // The records are there before the instance, so it gets them as one batch.
-    for sku in [3, 2, 1] {
-        let item = format!(r#"{{"sku": {sku}}}"#);
-        world
-            .topic
-            .send(Some(b"ann"), Some(&format!("evt-{sku}")), Some(&item));
-    }
-    world.topic.flush();
-    let mut other_batch = Session::new(&world.database);
-    other_batch.run("BEGIN; SELECT FROM stock WHERE sku = 2 FOR NO KEY UPDATE");
-    world.start_instance();
-    world.wait_until_blocked_by(&other_batch);
-
-    // It has row 1 and waits for row 2, so the other batch can go on to row 3.
-    let unlocked =
-        "SELECT ARRAY(SELECT sku FROM stock WHERE sku <= 3 FOR NO KEY UPDATE SKIP LOCKED)";
-    assert_eq!(world.value::<Vec<i32>>(unlocked), [3]);
-    other_batch.run("SELECT FROM stock WHERE sku = 3 FOR NO KEY UPDATE; COMMIT");
-    world.settle();
-    let skus = "SELECT ARRAY(SELECT sku FROM reservation ORDER BY number)";
-    assert_eq!(world.value::<Vec<i32>>(skus), [3, 2, 1]);
 }
 
 #[test]

@@ -1,0 +1,134 @@
+//! The pools that a consumer accepts.
+
+use futures_util::future::BoxFuture;
+
+use crate::{
+    deadline::{DEADLINE, within},
+    driver::Driver,
+    error::Error,
+    processing::connection::Connected,
+};
+
+/// An `sqlx::PgPool`, a `deadpool_postgres::Pool`, or a `bb8::Pool` of tokio-postgres.
+///
+/// A single connection would not do, because the failure of a handler that has lost its connection is
+/// recorded on another one. Nor would a transaction, because an outcome promises a commit:
+///
+/// ```compile_fail,E0277
+/// fn refused(transaction: sqlx::PgTransaction<'static>) {
+///     sequential_inbox_client::Inbox::new(transaction);
+/// }
+/// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a pool that the inbox knows",
+    note = "pass the pool itself, and enable its feature of `sequential-inbox`: `sqlx`, `deadpool` or `bb8`"
+)]
+pub trait Pool: Clone + Send + Sync + 'static {
+    /// The connections' type.
+    type Driver: Driver;
+
+    #[doc(hidden)]
+    fn connect(&self) -> BoxFuture<'_, Connected<'static, Self::Driver>>;
+
+    #[doc(hidden)]
+    fn has_idle(&self) -> bool;
+}
+
+/// A pool may test an idle connection first, and that one may be silent. Otherwise the pool's own limit applies.
+pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Driver>> {
+    Box::pin(async { Ok(within(pool.has_idle().then_some(DEADLINE), pool.connect()).await? as _) })
+}
+
+#[cfg(feature = "sqlx")]
+mod for_sqlx {
+    use sqlx::{PgConnection, PgPool, Postgres, pool::PoolConnection};
+
+    use super::{BoxFuture, Connected, Error, Pool};
+    use crate::processing::connection::Pooled;
+
+    impl Pool for PgPool {
+        type Driver = PgConnection;
+
+        fn connect(&self) -> BoxFuture<'_, Connected<'static, PgConnection>> {
+            Box::pin(async { Ok(Box::new(self.acquire().await.map_err(Error::database)?) as _) })
+        }
+
+        fn has_idle(&self) -> bool {
+            self.num_idle() > 0
+        }
+    }
+
+    impl Pooled<PgConnection> for PoolConnection<Postgres> {
+        fn driver(&mut self) -> &mut PgConnection {
+            self
+        }
+
+        fn close(self: Box<Self>) {
+            drop(self.detach());
+        }
+    }
+}
+
+#[cfg(feature = "deadpool")]
+mod for_deadpool {
+    use deadpool_postgres::Object;
+    use tokio_postgres::Client;
+
+    use super::{BoxFuture, Connected, Error, Pool};
+    use crate::processing::connection::Pooled;
+
+    impl Pool for deadpool_postgres::Pool {
+        type Driver = Client;
+
+        fn connect(&self) -> BoxFuture<'_, Connected<'static, Client>> {
+            Box::pin(async { Ok(Box::new(self.get().await.map_err(Error::database)?) as _) })
+        }
+
+        fn has_idle(&self) -> bool {
+            self.status().available > 0
+        }
+    }
+
+    impl Pooled<Client> for Object {
+        fn driver(&mut self) -> &mut Client {
+            self
+        }
+
+        fn close(self: Box<Self>) {
+            drop(Self::take(*self));
+        }
+    }
+}
+
+#[cfg(feature = "bb8")]
+mod for_bb8 {
+    use bb8::{ManageConnection, PooledConnection};
+    use tokio_postgres::Client;
+
+    use super::{BoxFuture, Connected, Driver, Error, Pool};
+    use crate::processing::connection::Pooled;
+
+    impl<M: ManageConnection<Connection = Client, Error = tokio_postgres::Error>> Pool
+        for bb8::Pool<M>
+    {
+        type Driver = Client;
+
+        fn connect(&self) -> BoxFuture<'_, Connected<'static, Client>> {
+            Box::pin(async { Ok(Box::new(self.get_owned().await.map_err(Error::database)?) as _) })
+        }
+
+        fn has_idle(&self) -> bool {
+            self.state().idle_connections > 0
+        }
+    }
+
+    impl<M: ManageConnection<Connection = Client>> Pooled<Client> for PooledConnection<'static, M> {
+        fn driver(&mut self) -> &mut Client {
+            self
+        }
+
+        fn close(mut self: Box<Self>) {
+            Driver::close(&mut **self);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! A message as the arguments of the SQL functions.
+
+use std::borrow::Cow;
+
+use crate::{
+    driver::Value,
+    error::Error,
+    message::Message,
+    text::{headers, identifier},
+};
+
+/// The inbox accepts and returns no more messages in one call.
+pub(crate) const BATCH_LIMIT: usize = 10_000;
+
+/// Nor does a batch get more bytes of payloads, because the server holds several copies of them (W34).
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Returns how many of the first messages fit into one call. The first one always does.
+pub(crate) fn fitting<'a>(messages: impl Iterator<Item = &'a Message<'a>>) -> usize {
+    let mut bytes = 0;
+    let fits = |(place, message): &(usize, &Message<'_>)| {
+        bytes += message.payload.len();
+        *place == 0 || bytes <= BATCH_BYTES
+    };
+    messages
+        .take(BATCH_LIMIT)
+        .enumerate()
+        .take_while(fits)
+        .count()
+}
+
+/// The type and the id, which identify a message of one consumer in one inbox.
+pub(crate) type Key = (String, String);
+
+/// A message from the broker or from a poll, and what the inbox is told about it.
+pub(crate) struct Delivery<'a, 'm> {
+    /// What the handler gets.
+    pub(crate) message: &'a Message<'m>,
+    pub(crate) id: Cow<'a, str>,
+    /// The context by which the inbox orders it.
+    pub(crate) context: Option<Cow<'a, str>>,
+    pub(crate) message_type: Option<Cow<'a, str>>,
+    pub(crate) position: Option<i64>,
+    pub(crate) headers: Option<Cow<'a, str>>,
+    /// Whether payload, key and headers are left out, because the inbox has them.
+    pub(crate) is_stored: bool,
+    /// Whether a poll has returned it.
+    pub(crate) is_leased: bool,
+}
+
+impl<'a, 'm> Delivery<'a, 'm> {
+    pub(crate) fn new(message: &'a Message<'m>) -> Self {
+        Self::with(message, false)
+    }
+
+    /// Leaves out the content of a message that this consumer has polled.
+    pub(crate) fn to(consumer: &str, message: &'a Message<'m>) -> Self {
+        Self::with(message, message.is_polled_by(consumer))
+    }
+
+    pub(crate) fn with(message: &'a Message<'m>, is_leased: bool) -> Self {
+        // One without a payload is passed whole: if the lower level has stored it, the inbox takes it
+        // for a new message.
+        let is_stored = is_leased && message.record.is_some() && !message.is_tombstone;
+        let has_type = !message.message_type.is_empty();
+        Self {
+            message,
+            id: identifier(&message.id),
+            context: message.context.as_deref().map(identifier),
+            message_type: has_type.then(|| identifier(&message.message_type)),
+            position: message.position,
+            headers: (!is_stored).then(|| headers(&message.headers)).flatten(),
+            is_stored,
+            is_leased,
+        }
+    }
+
+    /// A message without a type gets the consumer's name when it is stored.
+    pub(crate) fn key(&self, consumer: &str) -> Key {
+        let message_type = match &*self.message.message_type {
+            "" => consumer,
+            message_type => message_type,
+        };
+        (identifier(message_type).into(), (*self.id).into())
+    }
+
+    /// Returns whether the inbox may have asked for the content that was left out: the message was
+    /// deleted after the poll, or the inbox is older than 0.6.0.
+    pub(crate) fn is_missed(&self, error: &Error) -> bool {
+        self.is_stored && matches!(error, Error::Database(_)) && error.sqlstate() == Some("22023")
+    }
+
+    pub(crate) fn whole(&self) -> Self {
+        Self {
+            context: self.context.clone(),
+            is_leased: self.is_leased,
+            ..Self::new(self.message)
+        }
+    }
+
+    fn payload(&self) -> Option<&'a [u8]> {
+        self.message.nullable_payload().filter(|_| !self.is_stored)
+    }
+
+    fn message_key(&self) -> Option<&'a [u8]> {
+        self.message.key.as_deref().filter(|_| !self.is_stored)
+    }
+
+    /// Returns the parameters $1 to $8: consumer, id, context, payload, type, position, key and headers.
+    pub(crate) fn scalars(&self, consumer: &'a str) -> Vec<Value<'a>> {
+        vec![
+            Value::Text(Some(consumer.into())),
+            Value::Text(Some(self.id.clone())),
+            Value::Text(self.context.clone()),
+            Value::Bytes(self.payload()),
+            Value::Text(self.message_type.clone()),
+            Value::Text(self.position.map(|it| it.to_string().into())),
+            Value::Bytes(self.message_key()),
+            Value::Text(self.headers.clone()),
+        ]
+    }
+
+    /// Returns the same for many messages, as parallel arrays.
+    pub(crate) fn arrays(batch: &[&Self], consumer: &'a str) -> Vec<Value<'a>> {
+        let texts = |field: fn(&Self) -> Option<Cow<'a, str>>| {
+            Value::TextArray(Some(batch.iter().map(|it| field(it)).collect()))
+        };
+        let bytes = |field: fn(&Self) -> Option<&'a [u8]>| {
+            Value::BytesArray(batch.iter().map(|it| field(it)).collect())
+        };
+        vec![
+            Value::Text(Some(consumer.into())),
+            texts(|it| Some(it.id.clone())),
+            texts(|it| it.context.clone()),
+            bytes(Self::payload),
+            texts(|it| it.message_type.clone()),
+            texts(|it| it.position.map(|it| it.to_string().into())),
+            bytes(Self::message_key),
+            texts(|it| it.headers.clone()),
+        ]
+    }
+}

@@ -1,0 +1,108 @@
+//! What follows when a connection has died, has fallen silent, or leads to a demoted primary.
+//!
+//! `process` and `process_batch` have no other connection on which they could record a failure. They
+//! return an error, and the consumer records the failure when the caller repeats the message.
+//! Otherwise a handler that always loses its connection would block its partition.
+
+use std::{collections::HashMap, fmt, sync::Mutex};
+
+use crate::{
+    driver::{Connection, Driver},
+    error::{Error, HandlerError},
+    inbox::delivery::{Delivery, Key},
+    lock::lock,
+    processing::{
+        connection::leave_demoted_primary,
+        failure::{Failure, Kind},
+        policy::Policy,
+    },
+    verdict::Verdict,
+};
+
+/// A consumer remembers no more messages.
+const CAPACITY: usize = 1_000;
+
+/// The broker's messages that may have ended their connection. When one is repeated, each message of
+/// its batch runs alone. It may have a failure that is left to record, for each inbox.
+#[derive(Default)]
+pub(super) struct Losses(Mutex<HashMap<Key, HashMap<String, HandlerError>>>);
+
+impl Losses {
+    pub(super) fn has_any<'d>(
+        &self,
+        policy: &Policy,
+        batch: impl IntoIterator<Item = &'d Delivery<'d, 'd>>,
+    ) -> bool {
+        let (all, mut batch) = (lock(&self.0), batch.into_iter());
+        !all.is_empty() && batch.any(|it| !it.is_leased && all.contains_key(&it.key(&policy.name)))
+    }
+
+    /// Forgets a message of this inbox, and returns its failure.
+    pub(super) fn take(&self, key: &Key, inbox: &str) -> Option<HandlerError> {
+        let mut all = lock(&self.0);
+        let failures = all.get_mut(key)?;
+        let failure = failures.remove(inbox);
+        if failures.is_empty() {
+            all.remove(key);
+        }
+        failure
+    }
+
+    /// Keeps what is already known about the message. A leased one is given back instead.
+    pub(super) fn add(
+        &self,
+        policy: &Policy,
+        delivery: &Delivery<'_, '_>,
+        inbox: &str,
+        failure: Option<HandlerError>,
+    ) {
+        if delivery.is_leased {
+            return;
+        }
+        let mut all = lock(&self.0);
+        // They pile up if the broker gives them to other processes. One that does come back here only
+        // runs once more.
+        if all.len() >= CAPACITY {
+            all.clear();
+        }
+        let failures = all.entry(delivery.key(&policy.name)).or_default();
+        if let Some(failure) = failure {
+            failures.entry(inbox.to_owned()).or_insert(failure);
+        }
+    }
+}
+
+/// Shows no errors, because they may quote a payload.
+impl fmt::Debug for Losses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Losses({})", lock(&self.0).len())
+    }
+}
+
+/// Closes a pool's connection if an error shows that it is silent, or leads to a demoted primary. The
+/// pool would keep it, and only a new one finds the successor.
+pub(super) async fn close_if_useless<C: Connection<P>, P>(
+    connection: &mut C,
+    error: Option<&Error>,
+) {
+    let Some(error) = error.filter(|_| C::is_pooled(connection)) else {
+        return;
+    };
+    let connection = connection.driver();
+    if error.is_silent() {
+        connection.close();
+    } else if error.is_read_only() {
+        leave_demoted_primary(connection).await;
+    }
+}
+
+/// Returns a copy of the failure in this error, if only a new connection can record it.
+pub(super) fn unrecorded(error: &Error) -> Option<HandlerError> {
+    let Failure { kind, text, .. } = error.needs_new_connection().then(|| Failure::of(error))?;
+    match kind {
+        Kind::Ordinary => Some(text.into()),
+        Kind::Permanent => Some(Verdict::Permanent(text.into()).into()),
+        Kind::Postponed(delay) => Some(Verdict::Postponed(delay).into()),
+        Kind::Blameless => None,
+    }
+}

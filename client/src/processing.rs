@@ -1,0 +1,13 @@
+//! Processes messages: their transactions, their handlers and their failures.
+
+pub(crate) mod batch_size;
+pub(crate) mod connection;
+pub(crate) mod failure;
+pub(crate) mod handler;
+pub(crate) mod job;
+pub(crate) mod outcome;
+pub(crate) mod policy;
+pub(crate) mod processor;
+pub(crate) mod put;
+pub(crate) mod telemetry;
+pub(crate) mod transaction;

@@ -1,0 +1,161 @@
+//! What follows from an error, and how the inbox is told (W6 to W11).
+
+use std::time::Duration;
+
+use tokio::time::error::Elapsed;
+
+use super::{outcome::Outcome, policy::Policy, transaction::store};
+use crate::{
+    driver::Driver,
+    error::{Error, HandlerError, with_causes},
+    inbox::{
+        call::{Recorded, Retries},
+        delivery::Delivery,
+        protocol::{postpone_of, record_failure_of},
+    },
+    text::{as_ascii, without_nul},
+    verdict::{SHORTEST_POSTPONEMENT, Verdict},
+};
+
+/// The inbox gets no more characters of an error's text.
+const LONGEST_ERROR: usize = 8_000;
+
+/// How long a message waits that is not to blame.
+const DELAY_AFTER_OUTAGE: Duration = Duration::from_secs(1);
+
+/// Why a message was not processed.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) kind: Kind,
+    pub(crate) text: String,
+    pub(crate) sqlstate: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It uses an attempt.
+    Ordinary,
+    Permanent,
+    Postponed(Duration),
+    /// An outage, or a take that has failed. It says nothing about the message.
+    Blameless,
+}
+
+impl Failure {
+    pub(crate) fn new(text: &str) -> Self {
+        Self {
+            kind: Kind::Ordinary,
+            text: text.chars().take(LONGEST_ERROR).collect(),
+            sqlstate: None,
+        }
+    }
+
+    pub(crate) fn of(error: &Error) -> Self {
+        let (kind, text) = match error {
+            Error::Handler {
+                source,
+                record_error,
+                ..
+            } => {
+                let kind = match Verdict::of(source) {
+                    Some(&Verdict::Postponed(delay)) => Kind::Postponed(delay),
+                    Some(Verdict::Permanent(_)) => Kind::Permanent,
+                    None if error.is_disk_full() => Kind::Blameless,
+                    None => Kind::Ordinary,
+                };
+                // If the server has ended the session, the rollback may have read why.
+                let reason = record_error.iter().find(|it| it.sqlstate().is_some());
+                let reason = reason.map(|it| format!("; the session has ended: {it}"));
+                (kind, describe(source) + &reason.unwrap_or_default())
+            }
+            // The inbox ignores this failure if the commit has succeeded.
+            Error::CommitUnknown(_) if !error.is_silent() => (Kind::Ordinary, error.to_string()),
+            _ => (Kind::Blameless, error.to_string()),
+        };
+        Self {
+            kind,
+            sqlstate: error.sqlstate().map(str::to_owned),
+            ..Self::new(&text)
+        }
+    }
+
+    pub(crate) fn retries(&self, policy: &Policy) -> Retries {
+        let mut retries = policy.retries;
+        if self.kind == Kind::Permanent {
+            retries.max_attempts = 1;
+        }
+        retries
+    }
+
+    /// Returns the text for another try if this error says that the database's encoding lacks a character.
+    pub(crate) fn text_after(&self, error: &Error) -> Option<String> {
+        (error.sqlstate() == Some("22P05")).then(|| as_ascii(&without_nul(&self.text)))
+    }
+
+    /// Stores the message for a later attempt, or as a dead letter.
+    pub(crate) async fn record<D: Driver>(
+        &self,
+        policy: &Policy,
+        connection: &mut D,
+        delivery: &Delivery<'_, '_>,
+    ) -> Result<Outcome, Error> {
+        let mut result = self.send(policy, connection, delivery, &self.text).await;
+        let whole = result
+            .as_ref()
+            .is_err_and(|it| delivery.is_missed(it))
+            .then(|| delivery.whole());
+        if let Some(whole) = &whole {
+            result = self.send(policy, connection, whole, &self.text).await;
+        }
+        if let Some(text) = result.as_ref().err().and_then(|it| self.text_after(it)) {
+            result = self
+                .send(
+                    policy,
+                    connection,
+                    whole.as_ref().unwrap_or(delivery),
+                    &text,
+                )
+                .await;
+        }
+        Ok(match (result?, self.kind) {
+            (Recorded::Retry, Kind::Ordinary | Kind::Permanent) => Outcome::Retry,
+            (Recorded::Retry, _) => Outcome::Postponed,
+            (Recorded::DeadLetter, _) => Outcome::DeadLetter,
+            (Recorded::Ignored, _) => Outcome::NotTaken,
+        })
+    }
+
+    async fn send<D: Driver>(
+        &self,
+        policy: &Policy,
+        connection: &mut D,
+        delivery: &Delivery<'_, '_>,
+        text: &str,
+    ) -> Result<Recorded, Error> {
+        let name = &policy.name;
+        let call = match self.kind {
+            // This also dead-letters an invalid message.
+            Kind::Blameless => postpone_of(name, delivery, DELAY_AFTER_OUTAGE),
+            Kind::Postponed(delay) if delivery.message.record.is_none() => {
+                postpone_of(name, delivery, delay)
+            }
+            Kind::Postponed(delay) => postpone_of(name, delivery, delay.max(SHORTEST_POSTPONEMENT)),
+            kind => {
+                let excuses_conflicts = kind == Kind::Ordinary && !policy.counts_conflicts;
+                let sqlstate = self.sqlstate.as_deref().filter(|_| excuses_conflicts);
+                record_failure_of(name, delivery, text, sqlstate, self.retries(policy))
+            }
+        };
+        store(policy, connection, call, policy.patience(delivery)).await
+    }
+}
+
+/// Returns the text of a handler's error.
+pub(crate) fn describe(error: &HandlerError) -> String {
+    let label = if error.is::<Elapsed>() {
+        "timeout: "
+    } else {
+        ""
+    };
+    format!("{label}{}", with_causes(error))
+}

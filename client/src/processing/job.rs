@@ -1,0 +1,63 @@
+//! A message on its way through the processor.
+
+use super::failure::Failure;
+use crate::{
+    inbox::{delivery::Delivery, protocol::Polled},
+    message::Message,
+};
+
+#[derive(Debug)]
+pub(crate) struct Job<'m> {
+    pub(crate) message: Message<'m>,
+    is_leased: bool,
+    /// `false` for a plain message, even if its envelope has a context.
+    is_ordered: bool,
+    /// Why it cannot be in a batch.
+    pub(crate) runs_alone: Option<Alone>,
+    /// Whether the connection was lost while its handler ran by itself.
+    pub(crate) has_lost_connection: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Alone {
+    /// It may have crashed a process or the server.
+    Suspect,
+    /// Its batch has failed.
+    Failed,
+    /// It has ended the transaction of its batch, so it must not run again. This is left to record.
+    Ended(Failure),
+}
+
+impl<'m> Job<'m> {
+    pub(crate) fn new(message: Message<'m>, is_leased: bool) -> Self {
+        Self {
+            is_ordered: message.context.is_some(),
+            message: if is_leased {
+                message.without_envelope()
+            } else {
+                message
+            },
+            is_leased,
+            runs_alone: None,
+            has_lost_connection: false,
+        }
+    }
+
+    pub(crate) fn polled(polled: Polled) -> Self {
+        Self {
+            runs_alone: polled.is_alone.then_some(Alone::Suspect),
+            ..Self::new(polled.message, true)
+        }
+    }
+
+    pub(crate) fn delivery(&self) -> Delivery<'_, 'm> {
+        let mut delivery = Delivery::with(&self.message, self.is_leased);
+        delivery.context.take_if(|_| !self.is_ordered);
+        delivery
+    }
+
+    /// A poll returns the messages of a context together, as a *run*.
+    pub(crate) fn is_in_run_of(&self, other: &Self) -> bool {
+        self.is_ordered && other.is_ordered && self.message.context == other.message.context
+    }
+}

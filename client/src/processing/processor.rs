@@ -1,0 +1,316 @@
+//! Takes messages, runs their handlers, and records their failures: one by one, or in batches.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::{Instrument, warn};
+
+use super::{
+    batch_size::{BatchSize, SMALLEST_BATCH},
+    connection::{Connected, Slot},
+    failure::{Failure, Kind},
+    handler::{AnyHandler, Runner, StartTimes},
+    job::{Alone, Job},
+    outcome::Outcome,
+    policy::Policy,
+    telemetry::{Observation, log_failure},
+    transaction::{BATCH_LOCK_TIMEOUT, Ended, Transaction},
+};
+use crate::{
+    driver::Driver,
+    error::{Conflicts, Error, HandlerError},
+    inbox::{
+        delivery::{Delivery, fitting},
+        session::Setting,
+    },
+};
+
+/// A handler that takes this long in a batch may have met the `lock_timeout`, and swallowed the error (W41).
+const SLOW_HANDLER: Duration = Duration::from_millis(18);
+
+/// This frees a handler that waits, on a second connection, for a lock of its own batch (W36).
+const BATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+#[error("a handler took 18 ms or more")]
+struct Slow;
+
+pub(crate) struct Processor<'r, 'm, D: Driver, G> {
+    pub(crate) policy: &'r Policy,
+    pub(crate) size: &'r BatchSize,
+    pub(crate) handler: Caller<'r, 'm, D>,
+    pub(crate) slot: Slot<'r, D, G>,
+}
+
+/// The handler, and those who must know that it runs.
+pub(crate) struct Caller<'r, 'm, D: Driver> {
+    pub(crate) function: &'r dyn AnyHandler<'m, D>,
+    pub(crate) runner: &'r Runner,
+    /// Those of the workers that it belongs to.
+    pub(crate) start_times: Option<&'r StartTimes>,
+}
+
+/// How far a batch has come.
+#[derive(Default)]
+struct Progress {
+    /// The handlers that have started, by their place.
+    observations: Vec<(usize, Observation)>,
+    /// Whether all of them have succeeded.
+    is_committing: bool,
+}
+
+impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, D, G> {
+    /// Processes the first job, or a batch that begins with it, and returns their outcomes. A failed batch
+    /// returns none, and the next calls go another way. An error means that the inbox could not be told of
+    /// the first job.
+    pub(crate) async fn process_next(
+        &mut self,
+        jobs: &mut [Job<'m>],
+    ) -> Result<Vec<Outcome>, Error> {
+        let end = jobs.iter().position(|it| it.runs_alone.is_some());
+        let length = match end.map(|end| (end, &jobs[end].runs_alone)) {
+            // The messages before one that has failed stay together, although the size has shrunk since.
+            Some((end, Some(Alone::Failed | Alone::Ended(_)))) => end,
+            _ => self.size.get().min(end.unwrap_or(jobs.len())),
+        };
+        let length = fitting(jobs[..length].iter().map(|it| &it.message));
+        if length >= SMALLEST_BATCH {
+            return Ok(self.process_batch(&mut jobs[..length]).await);
+        }
+        let start = Instant::now();
+        let outcome = self.process(&mut jobs[0], false).await?;
+        if matches!(outcome, Outcome::Processed | Outcome::NotTaken) {
+            self.size.after_single(start.elapsed());
+        }
+        Ok(vec![outcome])
+    }
+
+    /// `is_last_use` says that the connection goes back to its pool afterwards.
+    pub(crate) async fn process(
+        &mut self,
+        job: &mut Job<'m>,
+        is_last_use: bool,
+    ) -> Result<Outcome, Error> {
+        let observation = Observation::start(self.policy, &job.delivery());
+        let span = observation.span.clone();
+        let failure = match job.runs_alone.take() {
+            Some(Alone::Ended(failure)) => failure,
+            _ => match self
+                .attempt(&job.delivery(), is_last_use)
+                .instrument(span.clone())
+                .await
+            {
+                Ok(outcome) => {
+                    observation.end(Some(outcome), None);
+                    return Ok(outcome);
+                }
+                Err(error) => {
+                    let failure = Failure::of(&error);
+                    job.has_lost_connection =
+                        error.needs_new_connection() && failure.kind != Kind::Blameless;
+                    failure
+                }
+            },
+        };
+        let result = self
+            .record(&job.delivery(), &failure)
+            .instrument(span)
+            .await;
+        observation.end(result.as_ref().ok().copied(), Some(&failure));
+        result
+    }
+
+    /// Runs the transaction of one message, and again after a conflict.
+    async fn attempt(
+        &mut self,
+        delivery: &Delivery<'_, 'm>,
+        is_last_use: bool,
+    ) -> Result<Outcome, Error> {
+        let (mut conflicts, mut whole) = (Conflicts::new(), None);
+        loop {
+            let result = self
+                .transact(whole.as_ref().unwrap_or(delivery), is_last_use)
+                .await;
+            match self.slot.checked(result).await {
+                Err(error) if whole.is_none() && delivery.is_missed(&error) => {
+                    whole = Some(delivery.whole())
+                }
+                Err(error) if conflicts.may_retry(&error).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// It gets a new connection if the old one has died (W7).
+    async fn record(
+        &mut self,
+        delivery: &Delivery<'_, 'm>,
+        failure: &Failure,
+    ) -> Result<Outcome, Error> {
+        let result = match self.slot.get().await {
+            Ok(connection) => failure.record(self.policy, connection, delivery).await,
+            Err(error) => Err(error),
+        };
+        log_failure(self.policy, delivery, failure, result.as_ref());
+        self.slot.checked(result).await
+    }
+
+    async fn transact(
+        &mut self,
+        delivery: &Delivery<'_, 'm>,
+        is_last_use: bool,
+    ) -> Result<Outcome, Error> {
+        let policy = self.policy;
+        let (connection, session) = self.slot.get_with_session().await?;
+        let mut transaction =
+            Transaction::begin_for_handler(policy, connection, Vec::new()).await?;
+        transaction.patience = policy.patience(delivery);
+        let is_taken = transaction.take(policy, &[delivery]).await? == [true];
+        session.clone_from(&transaction.session);
+        if is_taken
+            && let Err(failure) = self.handler.call(policy, &mut transaction, delivery).await
+        {
+            return Err(transaction.roll_back(failure).await);
+        }
+        session.is_committing = true;
+        if is_taken {
+            transaction
+                .commit_handled(is_last_use)
+                .await
+                .map(|()| Outcome::Processed)
+        } else {
+            transaction
+                .commit_unhandled(is_last_use)
+                .await
+                .map(|()| Outcome::NotTaken)
+        }
+    }
+
+    /// Never records a failure, whose cause may be a neighbour or the batch's own limits (W35).
+    async fn process_batch(&mut self, jobs: &mut [Job<'m>]) -> Vec<Outcome> {
+        let (start, mut progress) = (Instant::now(), Progress::default());
+        let deliveries: Vec<_> = jobs.iter().map(Job::delivery).collect();
+        let result = self
+            .transact_batch(&Vec::from_iter(&deliveries), &mut progress)
+            .await;
+        let error = match self.slot.checked(result).await {
+            Ok(taken) => {
+                self.size.after_batch(jobs.len(), start.elapsed());
+                let mut observations = progress.observations.into_iter().map(|it| it.1);
+                let outcomes = deliveries.iter().zip(taken).map(|(delivery, is_taken)| {
+                    let outcome = if is_taken {
+                        Outcome::Processed
+                    } else {
+                        Outcome::NotTaken
+                    };
+                    let observation = is_taken.then(|| observations.next()).flatten();
+                    let observation =
+                        observation.unwrap_or_else(|| Observation::start(self.policy, delivery));
+                    observation.end(Some(outcome), None);
+                    outcome
+                });
+                return outcomes.collect();
+            }
+            Err(error) => error,
+        };
+
+        let last = progress.observations.last().map(|it| it.0);
+        let culprit = last.filter(|_| !progress.is_committing);
+        progress
+            .observations
+            .into_iter()
+            .for_each(|it| it.1.end_as_repeated());
+        if self
+            .size
+            .after_failed_batch(culprit.map_or(jobs.len(), |it| it + 1), start.elapsed())
+        {
+            let is_slow = matches!(&error, Error::Handler { source, .. } if source.is::<Slow>());
+            let reason = if is_slow {
+                &Slow.to_string()
+            } else {
+                error.sqlstate().unwrap_or("an error")
+            };
+            warn!(
+                consumer = self.policy.name,
+                reason, "batches keep failing, so they are seldom tried"
+            );
+        }
+        match culprit {
+            Some(place) if Ended::is(&error) => {
+                jobs[place].runs_alone = Some(Alone::Ended(Failure::of(&error)))
+            }
+            Some(place) => jobs[place].runs_alone = Some(Alone::Failed),
+            None => jobs
+                .iter_mut()
+                .for_each(|it| it.runs_alone = Some(Alone::Failed)),
+        }
+        Vec::new()
+    }
+
+    /// Returns for each message whether it was taken.
+    async fn transact_batch(
+        &mut self,
+        batch: &[&Delivery<'_, 'm>],
+        progress: &mut Progress,
+    ) -> Result<Vec<bool>, Error> {
+        let policy = self.policy;
+        let (connection, session) = self.slot.get_with_session().await?;
+        let settings = vec![
+            Setting::LockTimeout(BATCH_LOCK_TIMEOUT),
+            Setting::IdleTimeout(BATCH_IDLE_TIMEOUT),
+        ];
+        let mut transaction = Transaction::begin_for_handler(policy, connection, settings).await?;
+        transaction.patience = policy.patience(batch[0]);
+        let taken = transaction.take(policy, batch).await?;
+        session.clone_from(&transaction.session);
+
+        for (place, delivery) in batch.iter().enumerate().filter(|it| taken[it.0]) {
+            let observation = Observation::start(policy, delivery);
+            let span = observation.span.clone();
+            progress.observations.push((place, observation));
+            let start = Instant::now();
+            let failure = match self
+                .handler
+                .call(policy, &mut transaction, delivery)
+                .instrument(span)
+                .await
+            {
+                Err(failure) => failure,
+                Ok(()) if start.elapsed() >= SLOW_HANDLER => Slow.into(),
+                // After a ROLLBACK, the next handler's writes would commit, and be repeated later.
+                Ok(()) => match transaction.check().await {
+                    Ok(()) => continue,
+                    Err(error) if error.is_silent() => return Err(error),
+                    Err(error) => error.into(),
+                },
+            };
+            return Err(transaction.roll_back(failure).await);
+        }
+        (progress.is_committing, session.is_committing) = (true, true);
+        if taken.contains(&true) {
+            transaction.commit_handled(false).await?;
+        } else {
+            transaction.commit_unhandled(false).await?;
+        }
+        Ok(taken)
+    }
+}
+
+impl<'m, D: Driver> Caller<'_, 'm, D> {
+    async fn call(
+        &self,
+        policy: &Policy,
+        transaction: &mut Transaction<'_, D>,
+        delivery: &Delivery<'_, 'm>,
+    ) -> Result<(), HandlerError> {
+        let _start_time = self.start_times.map(StartTimes::add);
+        let handler = async {
+            self.function
+                .call(&mut transaction.inner, delivery.message)
+                .await
+        };
+        self.runner
+            .run(policy, &transaction.session.inbox, &[delivery], handler)
+            .await
+    }
+}

@@ -1,0 +1,86 @@
+//! Stores a message for the workers (W16, W29).
+
+use std::time::{Duration, Instant};
+
+use super::{
+    connection::{Connected, Slot},
+    failure::Failure,
+    outcome::Outcome,
+    policy::Policy,
+    telemetry::log_failure,
+    transaction::store,
+};
+use crate::{
+    driver::Driver,
+    error::Error,
+    inbox::{delivery::Delivery, protocol::put_all},
+};
+
+const MOST_REPEATS: u32 = 20;
+const LONGEST_REPEATING: Duration = Duration::from_secs(30);
+
+/// New connections may be read-only too.
+const MOST_READ_ONLY_REPEATS: u32 = 2;
+
+/// It deduplicates, so it can be repeated if the pool's connection is dead, silent or demoted.
+pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
+    policy: &Policy,
+    slot: &mut Slot<'r, D, G>,
+    delivery: &Delivery<'_, '_>,
+) -> Result<(), Error> {
+    let (start, mut failures, mut refusals) = (Instant::now(), 0, 0);
+    loop {
+        let result = match slot.get().await {
+            Ok(connection) => put_on(policy, connection, delivery).await,
+            Err(error) if error.is_silent() => Err(error),
+            Err(error) => return Err(error),
+        };
+        let Err(error) = slot.checked(result).await else {
+            return Ok(());
+        };
+        failures += 1;
+        refusals += u32::from(error.is_read_only());
+        let is_over = failures > MOST_REPEATS
+            || refusals > MOST_READ_ONLY_REPEATS
+            || start.elapsed() > LONGEST_REPEATING;
+        if is_over || !error.needs_new_connection() {
+            return Err(error);
+        }
+    }
+}
+
+async fn put_on<D: Driver>(
+    policy: &Policy,
+    connection: &mut D,
+    delivery: &Delivery<'_, '_>,
+) -> Result<(), Error> {
+    match store(policy, connection, put_all(&policy.name, &[delivery]), None).await {
+        Err(error) if may_be_invalid(&error) => keep_invalid(policy, connection, delivery, &error)
+            .await
+            .map(drop),
+        result => result.map(drop),
+    }
+}
+
+/// A wrong configuration raises these errors too. `inbox_record_failure` tells the two apart.
+pub(crate) fn may_be_invalid(error: &Error) -> bool {
+    error
+        .sqlstate()
+        .is_some_and(|it| it.starts_with("22") || it == "42704")
+}
+
+/// Makes a dead letter of a message that `inbox_put` has refused, because no redelivery can help.
+pub(crate) async fn keep_invalid<D: Driver>(
+    policy: &Policy,
+    connection: &mut D,
+    delivery: &Delivery<'_, '_>,
+    error: &Error,
+) -> Result<Outcome, Error> {
+    let failure = Failure {
+        sqlstate: error.sqlstate().map(str::to_owned),
+        ..Failure::new(&error.to_string())
+    };
+    let result = failure.record(policy, connection, delivery).await;
+    log_failure(policy, delivery, &failure, result.as_ref());
+    result
+}

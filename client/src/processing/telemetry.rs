@@ -1,0 +1,91 @@
+//! The log of failures, a span for each attempt, and with the feature `opentelemetry` metrics and trace
+//! contexts. None of them has a message's content or an error's text, which can quote it (W12).
+
+use tracing::{Span, error, field::Empty, info, info_span, warn};
+
+use super::{
+    failure::{Failure, Kind},
+    outcome::Outcome,
+    policy::Policy,
+};
+use crate::{error::Error, inbox::delivery::Delivery};
+
+#[cfg(feature = "opentelemetry")]
+pub(crate) mod open_telemetry;
+
+/// Logs a failure together with the result of recording it.
+pub(crate) fn log_failure(
+    policy: &Policy,
+    delivery: &Delivery<'_, '_>,
+    failure: &Failure,
+    result: Result<&Outcome, &Error>,
+) {
+    let (consumer, message_type, id) = (
+        &*policy.name,
+        &*delivery.message.message_type,
+        &*delivery.id,
+    );
+    let sqlstate = failure.sqlstate.as_deref();
+    match (result, failure.kind) {
+        (Err(error), _) => error!(
+            consumer,
+            message_type,
+            id,
+            sqlstate,
+            refusal = error.sqlstate(),
+            "failure not recorded"
+        ),
+        (Ok(Outcome::DeadLetter), _) => error!(consumer, message_type, id, sqlstate, "dead letter"),
+        (Ok(_), Kind::Postponed(_)) => info!(consumer, message_type, id, "postponed"),
+        (Ok(outcome), _) => warn!(consumer, message_type, id, sqlstate, %outcome, "failed"),
+    }
+}
+
+/// One attempt at a message, by OpenTelemetry's conventions for messaging.
+pub(crate) struct Observation {
+    pub(crate) span: Span,
+    #[cfg(feature = "opentelemetry")]
+    measurement: open_telemetry::Measurement,
+}
+
+impl Observation {
+    pub(crate) fn start(policy: &Policy, delivery: &Delivery<'_, '_>) -> Self {
+        let span = info_span!(
+            "process",
+            otel.name = Empty,
+            otel.kind = Empty,
+            otel.status_code = Empty,
+            messaging.destination.name = &*policy.name,
+            messaging.message.id = &*delivery.id,
+            inbox.outcome = Empty,
+            error.type = Empty,
+        );
+        Self {
+            #[cfg(feature = "opentelemetry")]
+            measurement: open_telemetry::Measurement::start(
+                &span,
+                &policy.name,
+                &delivery.message.headers,
+            ),
+            span,
+        }
+    }
+
+    /// `outcome` is `None` if the call fails.
+    pub(crate) fn end(self, outcome: Option<Outcome>, failure: Option<&Failure>) {
+        let outcome = outcome.map_or("error", Outcome::name);
+        // An error has no class in Rust.
+        let failure =
+            failure.filter(|it| outcome == "error" || !matches!(it.kind, Kind::Postponed(_)));
+        let error_type = failure.map(|it| it.sqlstate.as_deref().unwrap_or("_OTHER"));
+        self.span.record("inbox.outcome", outcome);
+        self.span.record("error.type", error_type);
+        #[cfg(feature = "opentelemetry")]
+        self.measurement.end(&self.span, outcome, error_type);
+    }
+
+    /// Its batch was rolled back. That is not counted, because the message runs again.
+    pub(crate) fn end_as_repeated(self) {
+        self.span.record("inbox.outcome", "repeated");
+    }
+}

@@ -1,0 +1,116 @@
+//! Metrics and trace contexts, through the application's global meter provider and propagator.
+
+use std::{collections::HashMap, time::Instant};
+
+use opentelemetry::{Context, KeyValue, global, trace::TraceContextExt};
+use serde_json::Value as Json;
+use tracing::Span;
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+
+use crate::message::Message;
+
+const SCOPE: &str = "sequential_inbox";
+const ATTRIBUTES: [(&str, &str); 3] = [
+    ("messaging.system", SCOPE),
+    ("messaging.operation.name", "process"),
+    ("messaging.operation.type", "process"),
+];
+const BUCKETS: [f64; 14] = [
+    0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0,
+];
+
+/// Headers of this length stay below the inbox's limit of 1 MiB, however jsonb prints them.
+const LONGEST_TRACED_HEADERS: usize = 16_384;
+
+/// Returns the trace context that headers name.
+fn context_in(headers: &Json) -> Option<Context> {
+    let fields = headers.as_object()?.iter();
+    let texts =
+        fields.filter_map(|(name, value)| Some((name.to_lowercase(), value.as_str()?.to_owned())));
+    let carrier: HashMap<_, _> = texts.collect();
+    let context =
+        global::get_text_map_propagator(|it| it.extract_with_context(&Context::new(), &carrier));
+    let is_valid = context.span().span_context().is_valid();
+    is_valid.then_some(context)
+}
+
+/// Adds the current trace context, without baggage, to a message that has none, so that its retries belong
+/// to that trace. One without an id stays as it is, because the inbox recognizes it by its content and headers.
+pub(crate) fn with_trace_context(mut message: Message<'_>) -> Message<'_> {
+    let current = Span::current().context().span().span_context().clone();
+    if !current.is_valid()
+        || message.id.is_empty()
+        || message.headers.to_string().len() > LONGEST_TRACED_HEADERS
+    {
+        return message;
+    }
+    let (context, mut carrier) = (
+        Context::new().with_remote_span_context(current),
+        HashMap::new(),
+    );
+    global::get_text_map_propagator(|it| it.inject_context(&context, &mut carrier));
+    carrier.retain(|_, value: &mut String| !value.is_empty());
+    if message.headers.is_null() && !carrier.is_empty() {
+        message.headers = Json::Object(Default::default());
+    }
+    if let Some(headers) = message.headers.as_object_mut()
+        && !headers
+            .keys()
+            .any(|it| carrier.contains_key(&it.to_lowercase()))
+    {
+        headers.extend(
+            carrier
+                .into_iter()
+                .map(|(name, value)| (name, value.into())),
+        );
+    }
+    message
+}
+
+pub(super) struct Measurement {
+    consumer: String,
+    start: Instant,
+}
+
+impl Measurement {
+    /// Also moves the span into the trace that the headers name. If the current span is in that trace,
+    /// it is the closer parent.
+    pub(super) fn start(span: &Span, consumer: &str, headers: &Json) -> Self {
+        span.record("otel.name", format!("process {consumer}"));
+        span.record("otel.kind", "consumer");
+        let trace_of = |context: &Context| context.span().span_context().trace_id();
+        if let Some(named) = context_in(headers)
+            && trace_of(&named) != trace_of(&Span::current().context())
+        {
+            // This fails if the application has no layer for OpenTelemetry.
+            _ = span.set_parent(named);
+        }
+        // As fields, they would be in each line that a handler logs.
+        ATTRIBUTES
+            .iter()
+            .for_each(|&(name, value)| span.set_attribute(name, value));
+        Self {
+            consumer: consumer.to_owned(),
+            start: Instant::now(),
+        }
+    }
+
+    /// The instruments are looked up each time, because the application can set its provider later.
+    pub(super) fn end(self, span: &Span, outcome: &'static str, error_type: Option<&str>) {
+        span.record("otel.status_code", error_type.and(Some("error")));
+        let mut attributes = Vec::from(ATTRIBUTES.map(|(name, value)| KeyValue::new(name, value)));
+        attributes.push(KeyValue::new("messaging.destination.name", self.consumer));
+        attributes.push(KeyValue::new("inbox.outcome", outcome));
+        attributes.extend(error_type.map(|it| KeyValue::new("error.type", it.to_owned())));
+        let meter = global::meter(SCOPE);
+        let consumed = meter
+            .u64_counter("messaging.client.consumed.messages")
+            .with_unit("{message}");
+        consumed.build().add(1, &attributes);
+        let duration = meter
+            .f64_histogram("messaging.process.duration")
+            .with_unit("s");
+        let duration = duration.with_boundaries(BUCKETS.into()).build();
+        duration.record(self.start.elapsed().as_secs_f64(), &attributes);
+    }
+}

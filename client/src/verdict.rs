@@ -1,0 +1,65 @@
+//! The errors by which a handler asks for something else than a retry with backoff (W8).
+
+use std::time::Duration;
+
+use crate::error::{HandlerError, chain};
+
+/// No delay would give a stored message back: it would keep its place at the front, and spin (W9).
+pub(crate) const SHORTEST_POSTPONEMENT: Duration = Duration::from_millis(100);
+
+/// Return it from a handler to get the message again after a delay, for example while a service
+/// answers 429.
+///
+/// The handler's writes are rolled back, no attempt is used, and the later messages of the context
+/// wait. It also works as the cause of another error.
+///
+/// ```
+/// # use std::time::Duration;
+/// # use sequential_inbox_client::Postpone;
+/// fn check(status: u16) -> anyhow::Result<()> {
+///     anyhow::ensure!(status != 429, Postpone::new(Duration::from_secs(2)));
+///     Ok(())
+/// }
+/// ```
+#[derive(Debug, thiserror::Error)]
+#[error("the handler asks for a delay")]
+pub struct Postpone(#[source] Verdict);
+
+impl Postpone {
+    /// Creates the error. A delay lasts at least 100 ms.
+    #[must_use]
+    pub fn new(delay: Duration) -> Self {
+        Self(Verdict::Postponed(delay.max(SHORTEST_POSTPONEMENT)))
+    }
+}
+
+/// Return it from a handler for a failure that no retry can cure. The message becomes a dead letter at
+/// once. It also works as the cause of another error.
+#[derive(Debug, thiserror::Error)]
+#[error("permanent failure")]
+pub struct Permanent(#[source] Verdict);
+
+impl Permanent {
+    /// Creates the error from a text or from another error.
+    #[must_use]
+    pub fn new(reason: impl Into<HandlerError>) -> Self {
+        Self(Verdict::Permanent(reason.into()))
+    }
+}
+
+/// The source of [`Postpone`] and [`Permanent`]. They cannot be searched for themselves, because anyhow,
+/// eyre and `#[error(transparent)]` hide the type of the error that they wrap, and show only its source.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Verdict {
+    #[error("{0}")]
+    Permanent(#[source] HandlerError),
+    #[error("postponed by {0:?}")]
+    Postponed(Duration),
+}
+
+impl Verdict {
+    /// Returns the outermost one.
+    pub(crate) fn of(error: &HandlerError) -> Option<&Self> {
+        chain(&**error).find_map(|it| it.downcast_ref())
+    }
+}

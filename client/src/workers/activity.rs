@@ -1,0 +1,129 @@
+//! What a consumer sees of its running workers: it wakes them, yields to them, and says whether they
+//! are alive (W33).
+
+use std::{
+    ops::Deref,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{
+    backpressure::{Backpressure, WAIT_PER_MESSAGE},
+    poll_wait::PollWait,
+};
+use crate::{lock::lock, processing::handler::StartTimes};
+
+/// Those of one consumer and its clones.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Activities(Arc<Mutex<Vec<Arc<Activity>>>>);
+
+impl Activities {
+    /// `workers` is `None` for a call that ends by itself, and so is no sign of life.
+    pub(crate) fn register(
+        &self,
+        workers: Option<usize>,
+        lease: Duration,
+        batch_size: usize,
+    ) -> Registered {
+        let activity = Arc::new(Activity {
+            poll_wait: PollWait::default(),
+            start_times: StartTimes::default(),
+            backpressure: Backpressure::new(batch_size),
+            workers,
+            lease,
+            has_poll_result: false.into(),
+            finished_at: Mutex::default(),
+        });
+        lock(&self.0).push(Arc::clone(&activity));
+        Registered(self.clone(), activity)
+    }
+
+    pub(crate) fn wake(&self) {
+        lock(&self.0).iter().for_each(|it| it.poll_wait.end());
+    }
+
+    pub(crate) fn are_alive(&self) -> bool {
+        let all = lock(&self.0);
+        let mut answers = all.iter().filter_map(|it| it.is_alive()).peekable();
+        answers.peek().is_some() && answers.all(|is_alive| is_alive)
+    }
+
+    /// Follows the broker's messages, of which so many were not taken.
+    pub(crate) async fn after_delivery(&self, not_taken: usize) {
+        lock(&self.0)
+            .iter()
+            .for_each(|it| it.poll_wait.end_if_long());
+        let is_draining = |it: &&Arc<Activity>| {
+            not_taken > 0 && it.is_busy() && it.has_finished_within(WAIT_PER_MESSAGE)
+        };
+        let draining = lock(&self.0).iter().find(is_draining).cloned();
+        if let Some(activity) = draining {
+            activity
+                .backpressure
+                .wait(not_taken, || activity.is_busy())
+                .await;
+        }
+    }
+}
+
+/// Keeps an activity in [`Activities`] until it is dropped.
+pub(crate) struct Registered(Activities, Arc<Activity>);
+
+impl Deref for Registered {
+    type Target = Activity;
+
+    fn deref(&self) -> &Activity {
+        &self.1
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        lock(&self.0.0).retain(|it| !Arc::ptr_eq(it, &self.1));
+        self.polled(false);
+    }
+}
+
+/// One call that processes stored messages.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    pub(crate) poll_wait: PollWait,
+    pub(crate) start_times: StartTimes,
+    backpressure: Backpressure,
+    workers: Option<usize>,
+    lease: Duration,
+    has_poll_result: AtomicBool,
+    finished_at: Mutex<Option<Instant>>,
+}
+
+impl Activity {
+    pub(crate) fn polled(&self, has_result: bool) {
+        self.has_poll_result.store(has_result, Relaxed);
+        self.backpressure.report(0);
+    }
+
+    pub(crate) fn finished(&self, messages: usize) {
+        *lock(&self.finished_at) = Some(Instant::now());
+        self.backpressure.report(messages);
+        self.poll_wait.shorten();
+    }
+
+    fn has_finished_within(&self, duration: Duration) -> bool {
+        lock(&self.finished_at).is_some_and(|it| it.elapsed() < duration)
+    }
+
+    fn is_busy(&self) -> bool {
+        self.has_poll_result.load(Relaxed) || self.start_times.count(Duration::ZERO) > 0
+    }
+
+    /// Workers that finish nothing may be waiting for the connections or the thread of overdue handlers.
+    fn is_alive(&self) -> Option<bool> {
+        let (workers, overdue) = (self.workers?, self.start_times.count(self.lease));
+        Some(overdue == 0 || overdue < workers && self.has_finished_within(self.lease))
+    }
+}

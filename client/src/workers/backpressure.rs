@@ -1,0 +1,65 @@
+//! Lets the broker's reader yield to busy workers (W31). Storing a message is cheaper than processing a
+//! stored one, so a reader that never waited would outrun the workers for good.
+
+use std::{sync::Mutex, time::Duration};
+
+use tokio::{sync::Notify, time};
+
+use crate::lock::lock;
+
+/// How many messages the workers finish for each one that the reader stores.
+const CREDITS_PER_MESSAGE: usize = 2;
+
+/// How long the reader waits for one message, and for a whole batch. Workers that have finished
+/// nothing for the first time are slow for another reason than the reader.
+pub(super) const WAIT_PER_MESSAGE: Duration = Duration::from_millis(100);
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Backpressure {
+    /// Finished messages for which the reader has not yet stored any.
+    credits: Mutex<usize>,
+    most_credits: usize,
+    changed: Notify,
+}
+
+impl Backpressure {
+    pub(super) fn new(batch_size: usize) -> Self {
+        Self {
+            credits: Mutex::default(),
+            most_credits: (CREDITS_PER_MESSAGE * batch_size).max(100),
+            changed: Notify::new(),
+        }
+    }
+
+    /// The workers call it when they have finished messages, and with 0 when they may have become idle.
+    pub(super) fn report(&self, finished: usize) {
+        let mut credits = lock(&self.credits);
+        *credits = self.most_credits.min(*credits + finished);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the workers have made up for so many stored messages, or are idle.
+    pub(super) async fn wait(&self, stored: usize, is_busy: impl Fn() -> bool) {
+        let mut missing = CREDITS_PER_MESSAGE * stored;
+        let waiting = async {
+            loop {
+                let changed = self.changed.notified();
+                missing -= self.take(missing);
+                if missing == 0 || !is_busy() {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let limit = WAIT_PER_MESSAGE.saturating_mul(stored.try_into().unwrap_or(u32::MAX));
+        _ = time::timeout(limit.min(LONGEST_WAIT), waiting).await;
+    }
+
+    fn take(&self, wanted: usize) -> usize {
+        let mut credits = lock(&self.credits);
+        let taken = wanted.min(*credits);
+        *credits -= taken;
+        taken
+    }
+}

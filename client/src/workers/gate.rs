@@ -1,0 +1,77 @@
+//! One suspect at a time in a process, across all its consumers (W20).
+//!
+//! A crash counts against a suspect from the moment when it is polled. Polls therefore pass a gate,
+//! which the poll of a suspect closes. The suspect starts when the other polls have ended, and have
+//! given their own suspects back.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::{RwLock, RwLockReadGuard, RwLockWriteGuard},
+    task::JoinHandle,
+    time,
+};
+
+use crate::lock::lock;
+
+/// Polls read, and a suspect writes. The lock is fair, so all who have waited for one suspect poll
+/// before the next one starts.
+static POLLS: RwLock<()> = RwLock::const_new(());
+static IS_CLAIMED: AtomicBool = AtomicBool::new(false);
+
+/// Waits until the gate is open. The poll counts as in flight until the result is dropped.
+pub(super) async fn enter() -> RwLockReadGuard<'static, ()> {
+    POLLS.read().await
+}
+
+/// The right to run a suspect.
+pub(super) struct Claim(());
+
+impl Claim {
+    /// Returns `None` if there is another suspect.
+    pub(super) fn try_new() -> Option<Self> {
+        (!IS_CLAIMED.swap(true, SeqCst)).then(|| Self(()))
+    }
+
+    /// Closes the gate, and waits for the polls in flight. Returns `None` if they take half a lease: the
+    /// suspect must then be given back, before its lease expires and counts as a crash.
+    pub(super) async fn close(self, lease: Duration) -> Option<Closed> {
+        let exclusive = time::timeout(lease / 2, POLLS.write()).await.ok()?;
+        let guards = Arc::new(Mutex::new(Some((self, exclusive))));
+        let late_guards = Arc::clone(&guards);
+        // The suspect's handler may block its task.
+        let timer = tokio::spawn(async move {
+            time::sleep(lease).await;
+            lock(&late_guards).take();
+        });
+        Some(Closed { guards, timer })
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        IS_CLAIMED.store(false, SeqCst);
+    }
+}
+
+type Guards = (Claim, RwLockWriteGuard<'static, ()>);
+
+/// Keeps the gate closed until it is dropped, but for at most one lease, or a handler that hangs would
+/// stop the whole process.
+pub(crate) struct Closed {
+    guards: Arc<Mutex<Option<Guards>>>,
+    timer: JoinHandle<()>,
+}
+
+impl Drop for Closed {
+    fn drop(&mut self) {
+        lock(&self.guards).take();
+        self.timer.abort();
+    }
+}

@@ -1,0 +1,184 @@
+//! One worker: it takes a connection, and processes its shares of the polls.
+
+use std::{
+    mem,
+    pin::pin,
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::{Either, select};
+use tracing::warn;
+
+use super::Workers;
+use crate::{
+    driver::Driver,
+    error::Error,
+    processing::{
+        connection::{Connected, Slot},
+        handler::AnyHandler,
+        job::Job,
+        outcome::Outcome,
+        processor::{Caller, Processor},
+    },
+};
+
+/// After this time, a worker gives back what it has not started, because others may be idle (W38).
+const LONGEST_SHARE: Duration = Duration::from_secs(1);
+
+impl Workers {
+    /// Runs one worker until the stop.
+    pub(crate) async fn run_one<'r, 'm, D: Driver, G>(
+        &'r self,
+        connect: &'r (dyn Fn() -> G + Sync),
+        function: &'r dyn AnyHandler<'m, D>,
+    ) -> Result<(), Error>
+    where
+        G: Future<Output = Connected<'r, D>>,
+    {
+        // A stop must not wait for a pool or a server that does not answer.
+        let connect = || async {
+            let connected = self.stop.run_until_cancelled(connect()).await;
+            let connection =
+                connected.ok_or_else(|| Error::database("the workers are stopping"))??;
+            Connected::Ok(connection as _)
+        };
+        let (runner, start_times) = (&*self.runner, Some(&self.activity.start_times));
+        let processor = Processor {
+            policy: &self.policy,
+            size: &self.size,
+            handler: Caller {
+                function,
+                runner,
+                start_times,
+            },
+            slot: Slot::new(&connect),
+        };
+        let mut worker = Worker {
+            workers: self,
+            processor,
+            jobs: Vec::new(),
+        };
+        while self.stop.run_until_cancelled(self.sleep()).await.is_some() {
+            worker
+                .work_until_idle()
+                .await
+                .or_else(|error| self.survive(error))?;
+        }
+        Ok(())
+    }
+}
+
+struct Worker<'r, 'm, D: Driver, G> {
+    workers: &'r Workers,
+    processor: Processor<'r, 'm, D, G>,
+    /// The messages whose leases it has to end. They outlive the future that works on them, so that none
+    /// is forgotten when that fails or is dropped.
+    jobs: Vec<Job<'m>>,
+}
+
+impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, G> {
+    /// Works until a poll has nothing for it, an error, or the `shutdown_timeout` (W32).
+    async fn work_until_idle(&mut self) -> Result<(), Error> {
+        let Workers { policy, leases, .. } = self.workers;
+        let deadline = pin!(self.workers.shutdown_deadline());
+        let result = match select(pin!(self.work()), deadline).await {
+            Either::Left((result, _)) => Some(result),
+            Either::Right(_) => None,
+        };
+        let slot = &mut self.processor.slot;
+        match &result {
+            Some(Ok(())) => {}
+            Some(Err(error)) => slot.check(error).await,
+            None => slot.close(),
+        }
+        if let (None, Some(job)) = (&result, self.jobs.first()) {
+            let (consumer, id) = (&*policy.name, &*job.message.id);
+            warn!(
+                consumer,
+                id, "a handler was cancelled at the shutdown timeout"
+            );
+        }
+        if let Some(session) = slot.release() {
+            leases.abandon_session(session);
+        }
+        match &result {
+            Some(Err(error)) => leases.after_error(&mem::take(&mut self.jobs), error),
+            _ => leases.abandon(&mem::take(&mut self.jobs)),
+        }
+        result.unwrap_or(Ok(()))
+    }
+
+    async fn work(&mut self) -> Result<(), Error> {
+        let workers = self.workers;
+        while !workers.stop.is_cancelled() {
+            let connection = match self.processor.slot.get().await {
+                Err(_) if workers.stop.is_cancelled() => break,
+                result => result?,
+            };
+            let share = workers.next_share(connection).await?;
+            if share.jobs.is_empty() {
+                break;
+            }
+            self.jobs = share.jobs;
+            let result = self.work_on_share().await;
+            drop(share.suspect);
+            workers.idle.fetch_add(1, Relaxed);
+            result?;
+
+            // This does not wait for the next poll, because the gate may be closed, or the workers stopping.
+            workers.leases.abandon(&mem::take(&mut self.jobs));
+            if workers.stop.is_cancelled() {
+                workers.abandon_shares().await;
+            }
+            if workers.leases.has_abandoned() {
+                workers
+                    .leases
+                    .give_back(&workers.policy, self.processor.slot.get().await?)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn work_on_share(&mut self) -> Result<(), Error> {
+        let mut start = Instant::now();
+        while !self.jobs.is_empty()
+            && !self.workers.stop.is_cancelled()
+            && start.elapsed() <= LONGEST_SHARE
+        {
+            let outcomes = self.processor.process_next(&mut self.jobs).await?;
+            if outcomes.is_empty() {
+                // If a slow batch that has failed were given back, its bad message might never run by itself.
+                start = Instant::now();
+            } else {
+                self.remove_finished(outcomes);
+            }
+        }
+        Ok(())
+    }
+
+    /// Also removes the messages that cannot run, because they are behind one that was not processed.
+    fn remove_finished(&mut self, outcomes: Vec<Outcome>) {
+        let workers = self.workers;
+        workers.activity.finished(outcomes.len());
+        let finished: Vec<_> = self.jobs.drain(..outcomes.len()).collect();
+        for (job, outcome) in finished.iter().zip(outcomes) {
+            workers.leases.after_outcome(job);
+            if outcome == Outcome::Processed {
+                workers.processed.fetch_add(1, Relaxed);
+                continue;
+            }
+            let rest: Vec<_> = self
+                .jobs
+                .extract_if(.., |it| it.is_in_run_of(job))
+                .collect();
+            match outcome {
+                // A recorded failure or postponement ends the lease of its whole run, but this does not.
+                Outcome::NotTaken => workers.leases.abandon(&rest),
+                Outcome::Postponed => {}
+                _ => _ = workers.failed.fetch_add(1, Relaxed),
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! A handler that ends its transaction commits each later write by itself, so it must not run again.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use sequential_inbox_client::{Consumer, HandlerError, Message, Status, consumer::Outcome};
+use sqlx::{Connection, PgConnection};
+use tokio_postgres::Transaction;
+
+use crate::{
+    consumer::{self, inbox, sqlx_pool},
+    setting::{Inbox, all, message, stream, write, write_all},
+};
+
+const ENDED: &str =
+    "inbox_dead_letters WHERE attempts = 1 AND last_error ~ 'has ended its transaction'";
+
+/// The id says what it does after its write. A conflict would repeat the transaction at once.
+async fn write_after_rollback(
+    tx: &Transaction<'_>,
+    message: &Message<'_>,
+) -> Result<(), HandlerError> {
+    tx.batch_execute("ROLLBACK").await?;
+    write(tx, message).await?;
+    match &*message.id {
+        "conflict" => Ok(tx
+            .batch_execute("DO 'BEGIN RAISE serialization_failure; END'")
+            .await?),
+        "postpone" => Err(message.postponed(Duration::ZERO)),
+        "error" => Err("no funds".into()),
+        _ => Ok(()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whatever_follows_a_rollback_ends_in_a_dead_letter() {
+    for consumer in all() {
+        let (inbox, ids) = (Inbox::new(), ["success", "error", "conflict", "postpone"]);
+        let mut client = inbox.connect().await;
+        for id in ids {
+            let message = message("placed", id).context(id);
+            let processing = consumer.process(&mut client, &message, |tx, it| {
+                Box::pin(write_after_rollback(tx, it))
+            });
+            assert_eq!(processing.await.unwrap().status, Status::DeadLetter, "{id}");
+        }
+        assert_eq!(
+            (inbox.ledger(), inbox.count(ENDED)),
+            (ids.map(String::from).into(), 4)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_for_a_whole_batch_has_ended_it_for_all_messages() {
+    let inbox = Inbox::with_stream();
+    let results = Consumer::new("stream")
+        .process_batch(&mut inbox.connect().await, &stream(3, 3), |tx, messages| {
+            Box::pin(async move {
+                tx.batch_execute("ROLLBACK").await?;
+                write_all(tx, messages).await
+            })
+        })
+        .await;
+    assert!(
+        results
+            .into_iter()
+            .all(|it| it.unwrap().status == Status::DeadLetter)
+    );
+    assert_eq!((inbox.count("ledger"), inbox.count(ENDED)), (3, 3));
+}
+
+/// If `begin()` is dropped before the server has answered, sqlx rolls back two levels. It is repeated in
+/// case the answer is there at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nested_begin_of_sqlx_that_is_dropped_ends_the_transaction() {
+    async fn handler(db: &mut PgConnection, message: &Message<'_>, (): ()) -> sqlx::Result<()> {
+        while message.id == "002" && db.is_in_transaction() {
+            drop(db.begin().now_or_never());
+        }
+        consumer::write(db, message, ()).await
+    }
+    for batch_size in [1, 4] {
+        let database = Inbox::with_stream();
+        let consumer = inbox(sqlx_pool(&database))
+            .consumer("stream", handler, ())
+            .batch_size(batch_size);
+        let outcomes = consumer.process_batch(&stream(4, 4)).await.unwrap();
+        assert_eq!(
+            outcomes,
+            [
+                Outcome::Processed,
+                Outcome::Processed,
+                Outcome::DeadLetter,
+                Outcome::Processed
+            ]
+        );
+        assert_eq!((database.count("ledger"), database.count(ENDED)), (4, 1));
+    }
+}

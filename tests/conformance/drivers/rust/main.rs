@@ -1,0 +1,239 @@
+//! Drives the Rust client with the line protocol of ../../README.md. The argument is `sqlx`, `tokio-postgres`, or
+//! `legacy` for the API of versions 0.3.0 to 0.8.0.
+
+mod handler;
+mod legacy;
+mod pooled;
+
+use std::{
+    collections::HashMap,
+    env, io, mem, process,
+    sync::{
+        LazyLock,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use deadpool_postgres::{Manager, Pool};
+use handler::{EFFECT, HOUR, RELEASE};
+use sequential_inbox_client::{Error, HandlerError, Message, inbox};
+use sqlx::{
+    Executor, SqlSafeStr,
+    postgres::{PgConnectOptions, PgPoolOptions, PgTypeInfo},
+};
+use tokio::{
+    runtime::Runtime,
+    signal::unix::{SignalKind, signal},
+};
+use tokio_postgres::{Config, NoTls};
+use tokio_util::sync::CancellationToken;
+
+type Result<T> = std::result::Result<T, HandlerError>;
+
+static SCHEMA: LazyLock<String> = LazyLock::new(|| env::var("INBOX_SCHEMA").unwrap_or_default());
+
+/// A consumer of either API.
+trait Client {
+    async fn process(&self, message: &Message<'_>) -> Result<String>;
+    async fn process_batch(&self, messages: &[Message<'_>]) -> Result<Vec<String>>;
+    async fn put(&self, message: &Message<'_>) -> Result<()>;
+    async fn drain(&self) -> Result<()>;
+    fn work(&self, stop: CancellationToken);
+    fn is_alive(&self) -> bool;
+    async fn install(&self) -> Result<()>;
+}
+
+/// `None` leaves the default.
+struct Options {
+    max_attempts: u32,
+    batch_size: usize,
+    backoff: Option<Duration>,
+    lease: Option<Duration>,
+    timeout: Option<Duration>,
+    shutdown_timeout: Option<Duration>,
+    poll_interval: Option<Duration>,
+}
+
+impl Options {
+    fn new(is_for_work: bool) -> Result<Self> {
+        let seconds = |name| {
+            env::var(name)
+                .ok()
+                .map(|it| it.parse().map(Duration::from_secs_f64))
+                .transpose()
+        };
+        Ok(Self {
+            max_attempts: if is_for_work {
+                5
+            } else {
+                inbox::Retries::default().max_attempts
+            },
+            batch_size: env::var("INBOX_BATCH_SIZE").map_or(Ok(1), |it| it.parse())?,
+            backoff: is_for_work.then_some(HOUR),
+            lease: is_for_work.then_some(Duration::from_secs(5)),
+            timeout: seconds("INBOX_TIMEOUT")?,
+            shutdown_timeout: seconds("INBOX_SHUTDOWN_TIMEOUT")?,
+            poll_interval: seconds("INBOX_POLL_INTERVAL")?,
+        })
+    }
+}
+
+fn bytes(word: &str) -> Option<Vec<u8>> {
+    let byte = |at| u8::from_str_radix(word.get(at..at + 2)?, 16).ok();
+    (0..word.len()).step_by(2).map(byte).collect()
+}
+
+fn text(word: &str) -> Option<String> {
+    String::from_utf8(bytes(word)?).ok()
+}
+
+fn parse(words: &[&str]) -> Result<Message<'static>> {
+    let [id, kind] = [2, 5].map(|at| text(words[at]).unwrap_or_default());
+    let mut message = match bytes(words[4]) {
+        Some(payload) => Message::new(kind, id, payload),
+        None => Message::tombstone(kind, id),
+    };
+    message.context = text(words[3]).map(Into::into);
+    message.position = text(words[6]).map(|it| it.parse()).transpose()?;
+    message.headers = text(words[7]).as_deref().unwrap_or("null").parse()?;
+    message.key = bytes(words[8]).map(Into::into);
+    Ok(message)
+}
+
+/// The process ends with the last workers.
+fn spawn_workers(workers: impl Future<Output = std::result::Result<(), Error>> + Send + 'static) {
+    static RUNNING: AtomicUsize = AtomicUsize::new(0);
+    RUNNING.fetch_add(1, SeqCst);
+    tokio::spawn(async move {
+        let result = workers.await.inspect_err(|error| eprintln!("{error}"));
+        if result.is_err() || RUNNING.fetch_sub(1, SeqCst) == 1 {
+            process::exit(result.is_err().into());
+        }
+    });
+}
+
+fn stop_at_sigterm() -> Result<CancellationToken> {
+    let (stop, mut sigterm) = (CancellationToken::new(), signal(SignalKind::terminate())?);
+    let stopping = stop.clone();
+    tokio::spawn(async move {
+        sigterm.recv().await;
+        stopping.cancel();
+        eprintln!("stopping");
+    });
+    Ok(stop)
+}
+
+struct Driver<'d, C> {
+    new: &'d dyn Fn(&str, &Options) -> C,
+    config: &'d Config,
+    consumers: HashMap<String, C>,
+    queue: Vec<Message<'static>>,
+}
+
+impl<C: Client> Driver<'_, C> {
+    /// Returns the answer to a command that succeeds.
+    async fn run(&mut self, line: &str) -> Result<String> {
+        let words: Vec<_> = line.split(' ').collect();
+        let (name, message) = (&*text(words[1]).unwrap_or_default(), parse(&words)?);
+        let consumer = self
+            .consumers
+            .entry(name.into())
+            .or_insert((self.new)(name, &Options::new(false)?));
+        match words[0] {
+            "deliver" | "deliver_text" => {
+                return Ok(format!("ok {}", consumer.process(&message).await?));
+            }
+            "queue" | "queue_text" => self.queue.push(message),
+            "deliver_batch" => {
+                let outcomes = consumer.process_batch(&mem::take(&mut self.queue)).await?;
+                return Ok([vec!["ok".to_owned()], outcomes].concat().join(" "));
+            }
+            "alive" => return Ok(format!("ok {}", consumer.is_alive())),
+            "put" => consumer.put(&message).await?,
+            "drain" => consumer.drain().await?,
+            "work" => {
+                *consumer = (self.new)(name, &Options::new(true)?);
+                consumer.work(stop_at_sigterm()?);
+            }
+            "release" => RELEASE.notify_waiters(),
+            "autocommit" => {
+                let (client, connection) = self.config.connect(NoTls).await?;
+                tokio::spawn(connection);
+                let sql = "SELECT inbox.inbox_take($1, $2, NULL, NULL)";
+                client.query_one(sql, &[&name, &message.id]).await?;
+            }
+            "install" => consumer.install().await?,
+            unknown => return Err(unknown.into()),
+        }
+        Ok("ok".into())
+    }
+}
+
+fn serve<C: Client>(
+    runtime: &Runtime,
+    config: &Config,
+    new: &dyn Fn(&str, &Options) -> C,
+) -> Result<()> {
+    let mut driver = Driver {
+        new,
+        config,
+        consumers: HashMap::new(),
+        queue: Vec::new(),
+    };
+    for line in io::stdin().lines() {
+        match runtime.block_on(driver.run(&line?)) {
+            Ok(answer) => println!("{answer}"),
+            Err(error) => println!("error {error:?}"),
+        }
+    }
+    Ok(())
+}
+
+/// Each connection prepares the handler's statement in advance. After a prepare in the transaction, the
+/// session would already look like that of a stalled handler.
+fn sqlx_pool() -> PgPoolOptions {
+    PgPoolOptions::new()
+        .max_connections(10)
+        .after_connect(|connection, _| {
+            let types = [
+                "text", "text", "text", "bytea", "text", "int8", "text", "bytea", "int4",
+            ]
+            .map(PgTypeInfo::with_name);
+            Box::pin(async move {
+                // Some cases have no such function.
+                _ = connection.prepare_with(EFFECT.into_sql_str(), &types).await;
+                Ok(())
+            })
+        })
+}
+
+fn main() -> Result<()> {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let mut config = Config::new();
+    config
+        .host(env::var("PGHOST")?)
+        .port(env::var("PGPORT")?.parse()?)
+        .user(env::var("PGUSER")?)
+        .dbname(env::var("PGDATABASE")?);
+    let runtime = Runtime::new()?;
+    let _context = runtime.enter();
+    let deadpool = Pool::builder(Manager::new(config.clone(), NoTls))
+        .max_size(10)
+        .build()?;
+    match env::args().nth(1).as_deref() {
+        Some("sqlx") => {
+            let pool = sqlx_pool().connect_lazy_with(PgConnectOptions::new_without_pgpass());
+            serve(&runtime, &config, &|name, options| {
+                pooled::with_sqlx(&pool, name, options)
+            })
+        }
+        Some("tokio-postgres") => serve(&runtime, &config, &|name, options| {
+            pooled::with_tokio_postgres(&deadpool, name, options)
+        }),
+        Some("legacy") => serve(&runtime, &config, &|name, options| {
+            legacy::new(&deadpool, name, options)
+        }),
+        _ => Err("expected sqlx, tokio-postgres or legacy".into()),
+    }
+}
