@@ -1,7 +1,8 @@
 """Consumers for sequential_inbox, a transactional inbox for PostgreSQL.
 
-_rules.py, _batches.py and _work.py have the worker's rules, which docs/clients.md numbers. They are coroutines, and
-_styles.py runs them with threads or with asyncio. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
+The rules of docs/clients.md, such as W1, are coroutines, and _styles.py runs them with threads or with asyncio. A consumer
+derives from one class for each job: Policy, Transactions, Inbox, HandlerRunner and Processor.
+_batches.py and _workers.py use it. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
 """
 
 from importlib import import_module

@@ -7,25 +7,19 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import accumulate, compress, islice, takewhile
 from typing import Any
 
-from ._calls import Arguments
+from ._batch_size import SMALLEST, BatchSize
 from ._errors import sqlstate
 from ._message import Outcome
-from ._rules import Delivery, Rules
-from ._telemetry import Attempt, with_trace
-from ._transaction import Transaction
+from ._processor import Delivery, Processor
+from ._telemetry import Span, with_trace
+from ._transaction import Arguments, Transaction
 from ._values import content, payload_size
 
-SMALLEST = 4  # a smaller batch costs the server more than single calls
-FAST_SECONDS = 0.05
-LONGEST_SECONDS = 0.2
 MAX_PAYLOAD_BYTES = 4 * 2**20
 FALLS_TO_LOG = 3
 SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
-# Batches that update the same rows would stall for a second at each deadlock. The second limit frees a handler that waits,
-# on another connection, for a lock of its own batch (W36).
-LIMITS = """current_setting('lock_timeout'), set_config('lock_timeout', '20ms', true),
-    CASE WHEN CAST(current_setting('idle_in_transaction_session_timeout') AS interval) NOT BETWEEN '1ms' AND '2s'
-    THEN set_config('idle_in_transaction_session_timeout', '2s', true) END"""
+
+Single = Callable[[Delivery], Awaitable[Outcome]]
 
 log = logging.getLogger("sequential_inbox")
 
@@ -34,41 +28,10 @@ class Unfit(Exception):
     """The handler may not have run as it would by itself."""
 
 
-class Size:
-    """How many messages share the next transaction (W37). Threads share it without a lock: a lost update does no harm."""
-
-    def __init__(self, start: float, most: int) -> None:
-        self.most, self.value = most, min(start, most)
-        self.falls = 0  # below SMALLEST, since a batch has succeeded
-
-    def set(self, value: float) -> None:
-        before, self.value = self.value, min(max(round(value, 6), 1), self.most)
-        self.falls += before >= SMALLEST > self.value
-
-    def fitting(self, messages: int, seconds: float) -> float:
-        return min(self.value, messages * LONGEST_SECONDS / seconds) if seconds > LONGEST_SECONDS else self.value
-
-    def messages(self) -> int:
-        return int(self.value) if self.value >= SMALLEST else 1
-
-    def after_batch(self, messages: int, seconds: float) -> None:
-        self.falls = 0
-        self.set(self.fitting(messages, seconds) + (seconds <= FAST_SECONDS and messages >= self.messages()))
-
-    def after_failed_batch(self, reached: int, seconds: float) -> None:
-        self.set(self.fitting(reached, seconds) * 0.7)
-
-    def after_single(self, seconds: float) -> None:
-        if self.value < SMALLEST and seconds <= FAST_SECONDS:
-            self.set(self.value + max(0.01 * 0.5 ** max(self.falls - 1, 0), 0.0001))
-
-
 class Batches:
     """Works through a list of messages. `process` runs one by itself."""
 
-    def __init__(
-        self, consumer: Rules[Any], size: Size, todo: Iterable[Delivery], process: Callable[[Delivery], Awaitable[Outcome]]
-    ) -> None:
+    def __init__(self, consumer: Processor[Any], size: BatchSize, todo: Iterable[Delivery], process: Single) -> None:
         self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
         self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
 
@@ -98,26 +61,25 @@ class Batches:
     async def run_together(self, group: list[Delivery]) -> list[Outcome]:
         consumer, start = self.consumer, time.monotonic()
         to_blame, reached = group, len(group)
-        attempts: dict[int, Attempt] = {}  # by the index in the group
+        spans: dict[int, Span] = {}  # by the index in the group
         try:
             async with consumer._transaction(consumer._deadline(), consumer.isolation) as transaction:
-                row = await consumer._call(transaction, "inbox_take_batch", arrays(group), consumer._patience(), LIMITS)
-                taken, own_lock_timeout = row[:2]
+                taken, own_lock_timeout = await consumer._take_batch(transaction, arrays(group), consumer._patience())
                 for index, delivery in compress(enumerate(group), taken):
-                    to_blame, reached, attempts[index] = [delivery], index + 1, consumer._attempt(delivery.message)
-                    with attempts[index].as_current():
+                    to_blame, reached, spans[index] = [delivery], index + 1, consumer._span(delivery.message)
+                    with spans[index].as_current():
                         await self.handle(transaction, delivery)
                 to_blame, reached = group, len(group)
                 if any(taken):  # deferred triggers must not meet the short lock_timeout
-                    await consumer._done(transaction, f"set_config('lock_timeout', '{own_lock_timeout}', true)")
+                    await consumer._done(transaction, consumer._patience(), own_lock_timeout)
         except BaseException as error:
             if consumer._is_interruption(error):
-                for attempt in attempts.values():
-                    attempt.fail(error)
-                    attempt.end("error")
+                for span in spans.values():
+                    span.fail(error)
+                    span.end("error")
                 raise
-            for attempt in attempts.values():
-                attempt.end("repeated")
+            for span in spans.values():
+                span.end("repeated")
             if isinstance(error, SystemExit):
                 self.exit = error
             for it in to_blame:
@@ -128,7 +90,7 @@ class Batches:
         self.size.after_batch(len(group), time.monotonic() - start)
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         for index, (delivery, outcome) in enumerate(zip(group, outcomes, strict=True)):
-            (attempts.get(index) or consumer._attempt(delivery.message)).end(outcome)
+            (spans.get(index) or consumer._span(delivery.message)).end(outcome)
         return outcomes
 
     async def handle(self, transaction: Transaction, delivery: Delivery) -> None:

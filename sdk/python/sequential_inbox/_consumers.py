@@ -5,30 +5,31 @@ from collections.abc import Iterable
 from contextlib import nullcontext
 
 from ._backpressure import Backpressure
-from ._batches import SMALLEST, Batches, Size
+from ._batch_size import SMALLEST, BatchSize
+from ._batches import Batches
 from ._message import Message, Outcome
 from ._policy import MAX_MESSAGES, Handler, check_count
-from ._rules import Rules
+from ._processor import Processor
 from ._signals import stop_for_work
 from ._styles import Event, Tasks, Threads, finish
-from ._work import Process, Work
+from ._workers import Process, Workers
 
 LONG_PAUSE_SECONDS = 1
 
 
-class AnyStyle(Rules[Handler]):
+class AnyStyle(Processor[Handler]):
     """Connects the broker's reader with the workers."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self._works: set[Work] = set()
+        self._works: set[Workers] = set()
         works = self._works  # the function below must not keep the consumer alive
         self._backpressure = Backpressure(self._style, self.batch_size, lambda: any(it.is_busy() for it in works.copy()))
-        self._reader_size = Size(SMALLEST, self.batch_size)
-        self._workers_size = Size(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
+        self._reader_size = BatchSize(SMALLEST, self.batch_size)
+        self._workers_size = BatchSize(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
 
     def is_alive(self) -> bool:
-        """Returns whether work() runs, and is not held up by handlers that have outlived their lease. Any thread can call it."""
+        """Returns whether work() runs, and is not held up by handlers that outlive their lease. Any thread can call it."""
         return any(it.is_alive() for it in self._works.copy())
 
     async def _process(self, message: Message) -> Outcome:
@@ -58,7 +59,7 @@ class AnyStyle(Rules[Handler]):
     async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:
         check_count("concurrency", concurrency, MAX_MESSAGES)
         with stop_for_work() if given is None else nullcontext(given) as stop:
-            self._works.add(work := Work(self, process, concurrency, stop, self._workers_size, self._backpressure))
+            self._works.add(work := Workers(self, process, concurrency, stop, self._workers_size, self._backpressure))
             try:
                 await work.run()
             finally:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from ._drivers import Driver
+from ._drivers.base import Driver
 
 PROMPT_SECONDS = 10  # for a statement that waits for no handler
 TICK_SECONDS = 0.5

@@ -2,17 +2,14 @@
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable
-from datetime import timedelta
 from itertools import groupby
 from typing import Any
 
-from ._calls import LOCAL_COMMIT
 from ._errors import is_outage, sqlstate
 from ._policy import MAX_MESSAGES
-from ._rules import Delivery, Rules
+from ._processor import Delivery, Processor
 
 LOCKED = "55P03"
-SETTINGS = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"  # another process may be running the message
 
 
 def runs(deliveries: Iterable[Delivery]) -> list[list[Delivery]]:
@@ -22,7 +19,7 @@ def runs(deliveries: Iterable[Delivery]) -> list[list[Delivery]]:
 
 
 class Leases:
-    def __init__(self, consumer: Rules[Any]) -> None:
+    def __init__(self, consumer: Processor[Any]) -> None:
         self.consumer = consumer
         self.owed: deque[list[Delivery]] = deque()  # it cannot grow, because no poll starts before it is empty
         self.interrupted: OrderedDict[int | None, None] = OrderedDict()  # the message_id of those that have lost a connection
@@ -58,8 +55,7 @@ class Leases:
         """Returns false in an outage. The inbox ignores all but the message whose turn it is, which frees the whole run."""
         try:
             for it in run:
-                arguments = {**it.arguments, "delay": timedelta(0)}
-                if await self.consumer._insist("inbox_postpone", arguments, settings=SETTINGS) != "ignored":
+                if await self.consumer._give_back(it.arguments):
                     break
         except Exception as error:
             if sqlstate(error) != LOCKED:

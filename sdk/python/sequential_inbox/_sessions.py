@@ -13,7 +13,8 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
 from ._deadline import Deadline
-from ._drivers import Driver, driver_of
+from ._drivers import driver_of
+from ._drivers.base import Driver
 from ._errors import add_reason, log_callback
 from ._message import Message
 from ._policy import Isolation
@@ -84,11 +85,11 @@ async def open_session(new_session: NewSession, connection: Connection) -> Async
 @asynccontextmanager
 async def begin(
     new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None
-) -> AsyncIterator["OrmTransaction"]:
+) -> AsyncIterator["SqlalchemyTransaction"]:
     if not event.contains(connection.dialect, "handle_error", on_error):
         event.listen(connection.dialect, "handle_error", on_error)
     vars(connection)["_inbox_deadline"] = deadline
-    transaction = OrmTransaction(new_session, connection, deadline)
+    transaction = SqlalchemyTransaction(new_session, connection, deadline)
     async with AsyncExitStack() as stack:
         stack.push_async_exit(transaction.end)
         stack.enter_context(deadline.watch(transaction.driver.cut))
@@ -98,7 +99,7 @@ async def begin(
         vars(connection)["_commit_impl"] = transaction.commit
 
 
-class OrmTransaction:
+class SqlalchemyTransaction:
     """A single message's handler gets the session of the transaction itself, and each handler of a batch a new one."""
 
     loan: Loan

@@ -21,7 +21,7 @@ BUCKETS = 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5,
 MAX_HEADERS = 16_384  # in jsonb's text, a number can be 50 times as long, and the inbox's limit is 1 MiB
 
 
-class Attempt:
+class Span:
     """The span and the measurement of one message. A worker's current span is that of work(), and not its parent."""
 
     def __init__(self, consumer: str, message: Message, is_worker: bool) -> None:

@@ -15,10 +15,11 @@ from django.utils.connection import ConnectionProxy
 from . import _message
 from ._consumers import Blocking
 from ._deadline import Deadline
-from ._drivers import Driver, driver_of
+from ._drivers import driver_of
+from ._drivers.base import Driver
 from ._errors import log_callback
+from ._handler import Running
 from ._policy import Isolation
-from ._running import Running
 from ._styles import Event
 from ._transaction import ENDED, Transaction
 from ._values import wrong_type

@@ -16,8 +16,8 @@ from typing_extensions import TypeVar  # SQLAlchemy needs it too
 from . import _message
 from ._consumers import Async, Blocking
 from ._deadline import Deadline
+from ._handler import Running
 from ._policy import Isolation
-from ._running import Running
 from ._sessions import NewSession, begin, to_statement
 from ._transaction import Transaction
 from ._values import wrong_type

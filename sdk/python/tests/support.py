@@ -118,7 +118,7 @@ def check_deadline(poll: Callable[[], object], can_cancel: bool = True) -> None:
 
     # With the default lease, the poll gets one second.
     shutdown, late = socket.socket.shutdown, patch("socket.socket.shutdown", late_shutdown)
-    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._rules.PROMPT_SECONDS", -29), late:
+    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._inbox.PROMPT_SECONDS", -29), late:
         db.cursor().execute("LOCK inbox.sequenced_message")
         with raises(Exception, match="cancel|closed|lost|EOF"):
             poll()

@@ -110,7 +110,7 @@ def test_put_wakes_workers_that_would_not_poll_again() -> None:
         await consumer.put(Message("m"))  # the first poll has had the only connection before it
         await asyncio.wait_for(work, PATIENCE)
 
-    never = patch("sequential_inbox._work.FIRST_PAUSE_SECONDS", NEVER.total_seconds())
+    never = patch("sequential_inbox._workers.FIRST_PAUSE_SECONDS", NEVER.total_seconds())
     with started("plain", print, poll_interval=NEVER) as (runner, consumer), never:
         runner.run(check(consumer))
 

@@ -7,7 +7,7 @@ from psycopg import Connection
 from psycopg_pool import ConnectionPool
 from pytest import approx, raises
 from sequential_inbox import Consumer, Message
-from sequential_inbox._batches import Size
+from sequential_inbox._batch_size import BatchSize
 
 from support import book, check_values_in_a_batch, ledger, messages, transactions, value
 
@@ -78,14 +78,15 @@ def test_a_failure_in_a_polled_run_leaves_no_lease() -> None:
 
 
 def test_the_size_follows_failures_and_times() -> None:
-    size = Size(3.9, 6)
+    size = BatchSize(3.9, 6)
     for _ in range(10):
         assert size.messages() == 1
         size.after_single(0.051)
         size.after_single(0.05)
     size.after_single(0)
     assert size.value == 4
-    for count, seconds, expected in (4, 0.05, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.2, 6), (5, 0.4, 2.5), (5, 0.4, 2.5), (4, 9, 1):
+    steps = (4, 0.05, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.2, 6), (5, 0.4, 2.5), (5, 0.4, 2.5), (4, 9, 1)
+    for count, seconds, expected in steps:
         size.after_batch(count, seconds)
         assert size.value == approx(expected)
     size.set(6)
@@ -96,7 +97,7 @@ def test_the_size_follows_failures_and_times() -> None:
 
 
 def test_batches_that_keep_failing_are_seldom_tried() -> None:
-    size, waits = Size(4, 50), []
+    size, waits = BatchSize(4, 50), []
     for _ in range(10):
         size.after_failed_batch(1, 0)
         waits.append(0)

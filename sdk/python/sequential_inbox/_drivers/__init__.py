@@ -1,43 +1,8 @@
-"""What all adapters do with a driver's connection. A driver is only imported when one of its connections is at hand.
+"""Finds the Driver for a connection. A driver's library is only imported when one of its connections is at hand."""
 
-A tracer may have replaced the connection with a proxy, so nothing here depends on its type().
-"""
+from typing import Any
 
-import socket
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Protocol
-
-from .._policy import Isolation
-
-CANCEL_SECONDS = 5
-
-
-class Driver(Protocol):
-    async def begin(self, isolation: Isolation | None) -> None:
-        """Sends the BEGIN that the driver would send before the first statement, which may have no deadline.
-
-        If the connection is dead, that statement fails too, and with an error that the ORM has seen.
-        """
-
-    def in_transaction(self) -> bool:
-        """That includes a failed transaction, which a rollback to a savepoint can still rescue."""
-
-    def is_intact(self) -> bool:
-        """Returns false if the driver knows that the transaction has ended or failed."""
-
-    def cut(self, cancels: bool) -> None:
-        """Makes the running statement fail, and the pool discard the connection. It waits for nothing, in any thread.
-
-        It shuts the socket down before it cancels. Otherwise the rollback could still succeed, and the pool would
-        keep a dead connection.
-        """
-
-    def forbid_cancel(self) -> Callable[[], None]:
-        """Until the result is called, Ctrl-C or a cancelled task closes the connection, instead of sending a cancel."""
-
-    async def disconnect(self) -> None:
-        """Prepares the ORM's close() of a connection that another thread or task may be using."""
+from .base import Driver
 
 
 def driver_of(name: str, db: Any) -> Driver:
@@ -52,9 +17,3 @@ def driver_of(name: str, db: Any) -> Driver:
     from .asyncpg import Asyncpg
 
     return Asyncpg(db)
-
-
-def shut_down(descriptor: int) -> None:
-    """Unlike closing the socket, this wakes whoever waits for it."""
-    with suppress(OSError), socket.socket(fileno=socket.dup(descriptor)) as copy:
-        copy.shutdown(socket.SHUT_RDWR)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from .._policy import Isolation
-from . import CANCEL_SECONDS, shut_down
+from .base import CANCEL_SECONDS, shut_down
 
 
 class Asyncpg:

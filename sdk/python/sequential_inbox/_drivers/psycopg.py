@@ -13,7 +13,7 @@ from psycopg.pq import PollingStatus, TransactionStatus
 from psycopg.pq.abc import PGcancelConn
 
 from .._policy import Isolation
-from . import CANCEL_SECONDS, shut_down
+from .base import CANCEL_SECONDS, shut_down
 
 LOCK_SECONDS = 1
 NO_TRANSACTION = TransactionStatus.IDLE, TransactionStatus.UNKNOWN

@@ -6,7 +6,7 @@ from contextlib import suppress
 from psycopg2 import Error, extensions
 
 from .._policy import Isolation
-from . import shut_down
+from .base import shut_down
 
 NO_TRANSACTION = extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN
 

@@ -8,17 +8,18 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ._backpressure import Backpressure
-from ._batches import Batches, Size
+from ._batch_size import BatchSize
+from ._batches import Batches
 from ._deadline import PROMPT_SECONDS
 from ._errors import is_outage, sqlstate
 from ._gate import gate
+from ._handler import Cancelled, WorkerState, working_as
 from ._leases import Leases, runs
 from ._message import Message, Outcome
 from ._names import DATABASE, Name, NameInUse, names
 from ._policy import MAX_MESSAGES
-from ._rules import Delivery, Rules
+from ._processor import Delivery, Processor
 from ._styles import Event, Job, Start, join
-from ._worker import Cancelled, Worker, working_as
 
 FIRST_PAUSE_SECONDS = 0.01
 OUTAGE_SECONDS = 1
@@ -33,16 +34,17 @@ Process = Callable[[Message], Awaitable[Outcome]]
 log = logging.getLogger("sequential_inbox")
 
 
-class Work:
+class Workers:
     """One call of work(). `process` is the consumer's public method, so that a subclass sees each single message."""
 
     def __init__(
-        self, consumer: Rules[Any], process: Process, concurrency: int, stop: Event, size: Size, backpressure: Backpressure
+        self, consumer: Processor[Any], process: Process, concurrency: int, stop: Event, size: BatchSize,
+        backpressure: Backpressure,
     ) -> None:
         self.consumer, self.process, self.concurrency, self.stop = consumer, process, concurrency, stop
         self.size, self.backpressure, self.style = size, backpressure, consumer._style
         self.leases = Leases(consumer)
-        self.workers: set[Worker] = set()  # the busy ones
+        self.workers: set[WorkerState] = set()  # the busy ones
         self.wake = self.style.event()  # there may be something to poll
         self.stopping = self.style.event()
         self.pause = 0.0  # the wait after the last poll, which is 0 if that had a result
@@ -180,12 +182,12 @@ class Work:
             self.workers.remove(worker)
             self.wake.set()
 
-        self.workers.add(worker := Worker(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
+        self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
         job = start(self.work_on(worker, Batches(self.consumer, self.size, share, lambda it: self.process(it.message))))
         job.add_done_callback(end)
         return job
 
-    async def work_on(self, worker: Worker, share: Batches) -> None:
+    async def work_on(self, worker: WorkerState, share: Batches) -> None:
         """After a second, it only sees a failed batch through, and gives the rest back to other workers (W38)."""
         end = time.monotonic() + SHARE_SECONDS
         with working_as(worker):
@@ -195,7 +197,7 @@ class Work:
                     break
         await self.leases.give_back(share.todo)
 
-    async def step(self, worker: Worker, share: Batches) -> None:
+    async def step(self, worker: WorkerState, share: Batches) -> None:
         worker.has_lost_connection = False
         try:
             finished = await share.step()

@@ -1,0 +1,146 @@
+"""The calls of the inbox's functions. `seconds` is the deadline of a call that may rightly wait for a handler."""
+
+import json
+import time
+from abc import abstractmethod
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+from ._deadline import PROMPT_SECONDS
+from ._errors import READ_ONLY, decision, describe, is_lost, lacks_character, sqlstate
+from ._message import Message, Outcome, Permanent
+from ._policy import Handler
+from ._transaction import Arguments, Transaction, Transactions
+
+MAX_REPEATS = 20
+MAX_READ_ONLY_REPEATS = 2  # new connections may be read-only too
+REPEAT_SECONDS = 30
+
+# A text payload comes only as text: its bytes would add twice its size, in hexadecimal.
+POLLED = """id, context, nullif(payload, convert_to(payload_text, 'UTF8')), payload_text, type, "position", message_key,
+    CAST(headers AS text), attempts, alone, message_id"""
+LOCAL_COMMIT = "set_config('synchronous_commit', 'local', true)"  # no standby needs a lease
+GIVE_BACK = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"  # another process may be running the message
+# Batches that update the same rows would stall for a second at each deadlock. The second limit frees a handler that waits,
+# on another connection, for a lock of its own batch (W36).
+BATCH_LIMITS = """current_setting('lock_timeout'), set_config('lock_timeout', '20ms', true),
+    CASE WHEN CAST(current_setting('idle_in_transaction_session_timeout') AS interval) NOT BETWEEN '1ms' AND '2s'
+    THEN set_config('idle_in_transaction_session_timeout', '2s', true) END"""
+
+
+class Inbox(Transactions[Handler]):
+    _missed_polls = 0  # in a row
+
+    @abstractmethod
+    async def _execute_within(self, within: object, sql: str, values: Arguments) -> None:
+        """Runs a statement on the caller's connection or session, after checking its type."""
+
+    async def _take(self, transaction: Transaction, arguments: Arguments, seconds: float) -> bool:
+        return bool((await self._call(transaction, "inbox_take", arguments, seconds))[0])
+
+    async def _take_batch(self, transaction: Transaction, arrays: Arguments, seconds: float) -> tuple[list[bool], str]:
+        """Also returns the lock_timeout that it has replaced."""
+        taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, seconds, BATCH_LIMITS)
+        return taken, lock_timeout
+
+    async def _done(self, transaction: Transaction, seconds: float, lock_timeout: str = "") -> None:
+        """The deadline and the lock_timeout are for the COMMIT, which runs the handler's deferred triggers."""
+        setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
+        await self._query(transaction, f"SELECT {setting}{self._function('inbox_done', {})}", {})
+        transaction.deadline.commit_seconds = seconds
+
+    async def _put_within(self, within: object, arguments: Arguments) -> None:
+        arguments = {"consumer": self.name, **arguments}
+        await self._execute_within(within, f"SELECT {self._function('inbox_put', arguments)}", arguments)
+
+    async def _put_alone(self, arguments: Arguments, seconds: float) -> None:
+        await self._insist("inbox_put", arguments, seconds)
+
+    async def _lease(self, max_messages: int, max_per_context: int) -> list[Message]:
+        policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
+        arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
+        # The subquery runs first, whatever the poll returns.
+        sql = f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)} WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"
+        deadline, seconds = self._deadline(), (self.lease.total_seconds() + PROMPT_SECONDS) * 2**self._missed_polls
+        try:
+            async with self._transaction(deadline, is_local=True) as transaction:
+                rows = await self._query(transaction, sql, arguments, seconds)
+        finally:
+            self._missed_polls = self._missed_polls + 1 if deadline.now > seconds else 0
+        return [to_message(*it) for it in rows]
+
+    async def _give_back(self, arguments: Arguments) -> bool:
+        """Returns false if the inbox has ignored it."""
+        return bool(await self._insist("inbox_postpone", {**arguments, "delay": timedelta(0)}, None, GIVE_BACK) != "ignored")
+
+    async def _record_failure(self, arguments: Arguments, error: BaseException, seconds: float) -> Outcome:
+        is_permanent = isinstance(decision(error), Permanent)
+        arguments = {
+            **arguments,
+            "max_attempts": 1 if is_permanent else self.max_attempts,
+            "backoff": self.backoff,
+            "sqlstate": None if is_permanent else sqlstate(error),  # a conflict would be retried
+        }
+        text = describe(error)
+        try:
+            result = await self._commit("inbox_record_failure", {**arguments, "error": text}, seconds)
+        except Exception as refusal:
+            if not lacks_character(refusal):
+                raise
+            escaped = text.encode("ascii", "backslashreplace").decode()
+            result = await self._commit("inbox_record_failure", {**arguments, "error": escaped}, seconds)
+        return to_outcome(result, "retry")
+
+    async def _postpone(self, arguments: Arguments, delay: timedelta, seconds: float) -> Outcome:
+        return to_outcome(await self._commit("inbox_postpone", {**arguments, "delay": delay}, seconds), "postponed")
+
+    async def _commit(self, function: str, arguments: Arguments, seconds: float) -> Any:
+        async with self._transaction(self._deadline()) as transaction:
+            return (await self._call(transaction, function, arguments, seconds))[0]
+
+    async def _insist(self, function: str, arguments: Arguments, seconds: float | None, settings: str = "") -> Any:
+        """Commits an idempotent call, on another connection if that from the pool is dead, silent or demoted (W29)."""
+        repeats, refusals, end = 0, 0, time.monotonic() + REPEAT_SECONDS
+        while True:
+            try:
+                async with self._transaction(deadline := self._deadline(), is_local=LOCAL_COMMIT in settings) as transaction:
+                    return (await self._call(transaction, function, arguments, seconds, settings))[0]
+            except Exception as error:
+                repeats, refusals = repeats + 1, refusals + (is_refused := sqlstate(error) == READ_ONLY)
+                has_hope = refusals <= MAX_READ_ONLY_REPEATS if is_refused else deadline.has_connected and is_lost(error)
+                if not has_hope or repeats > MAX_REPEATS or time.monotonic() > end:
+                    raise
+
+    async def _call(
+        self, transaction: Transaction, function: str, arguments: Arguments, seconds: float | None, settings: str = ""
+    ) -> Sequence[Any]:
+        """Returns the result, followed by the values of `settings`, a select list that is evaluated before the call."""
+        arguments = {"consumer": self.name, **arguments}
+        source = f", * FROM (SELECT {settings}) AS settings" if settings else ""
+        return (await self._query(transaction, f"SELECT {self._function(function, arguments)}{source}", arguments, seconds))[0]
+
+    def _function(self, function: str, arguments: Arguments) -> str:
+        schema = self.schema.replace('"', '""').replace("%", "%%")
+        placeholders = ", ".join(f'"{name}" => {placeholder(name, it)}' for name, it in arguments.items())
+        return f'"{schema}".{function}({placeholders})'
+
+
+def placeholder(name: str, value: object) -> str:
+    """psycopg2 sends a list of strings as text[]."""
+    return f"CAST(%({name})s AS jsonb[])" if name == "headers" and isinstance(value, list) else f"%({name})s"
+
+
+def to_message(
+    id: str, context: str, payload: Any, text: str | None, type: str, position: int, key: Any, headers: Any, *state: Any
+) -> Message:
+    """Takes a row of POLLED. psycopg2 returns bytea as a memoryview."""
+    payload, key = (None if it is None else bytes(it) for it in (payload, key))
+    if payload is None and text is not None:
+        payload = text.encode()
+    return Message(id, context, payload, text, type, position, key, headers and json.loads(headers), *state)
+
+
+def to_outcome(result: str, if_retry: Outcome) -> Outcome:
+    outcomes: dict[str, Outcome] = {"retry": if_retry, "dead_letter": "dead_letter", "ignored": "not_taken"}
+    return outcomes[result]

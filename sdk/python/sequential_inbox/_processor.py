@@ -1,0 +1,122 @@
+"""Processes, stores and polls single messages."""
+
+import logging
+import math
+from dataclasses import dataclass
+from datetime import timedelta
+from weakref import WeakValueDictionary
+
+from ._deadline import PROMPT_SECONDS
+from ._errors import DISK_FULL, READ_ONLY, decision, is_lost, kind_and_stack, sqlstate
+from ._handler import Cancelled, HandlerRunner
+from ._message import Message, Outcome, Postpone
+from ._policy import Handler
+from ._telemetry import Span, with_trace
+from ._transaction import Arguments
+from ._values import as_stored, content, envelope
+
+INVALID_MESSAGE = "22", "42704"  # prefixes of the SQLSTATEs that no redelivery can fix
+SHORTEST_DELAY = timedelta(milliseconds=100)  # 0 would give the message back, and it would stay at the front (W9)
+OUTAGE_DELAY = timedelta(seconds=1)
+
+log = logging.getLogger("sequential_inbox")
+
+
+@dataclass
+class Delivery:
+    """A message whose values are checked."""
+
+    message: Message  # as the handler sees it
+    arguments: Arguments
+    is_polled: bool  # then the inbox has its content, and the arguments have not (W17)
+    runs_by_itself: bool  # and not in a batch
+
+
+class Processor(HandlerRunner[Handler]):
+    _has_logged_batches = False
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()  # by the object's identity
+
+    def _prepare(self, given: Message) -> Delivery:
+        message = as_stored(given)
+        is_polled = self._polled.get(id(given)) is given
+        return Delivery(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
+
+    def _span(self, message: Message) -> Span:
+        return Span(self.name, message, is_worker=self._worker() is not None)
+
+    async def _deliver(self, delivery: Delivery) -> Outcome:
+        span = self._span(delivery.message)
+        try:
+            with span.as_current():
+                outcome = await self._take_and_handle(delivery.message, with_trace(delivery.arguments), span)
+        except BaseException as error:
+            span.fail(error)
+            span.end("error")
+            raise
+        span.end(outcome)
+        return outcome
+
+    async def _take_and_handle(self, message: Message, arguments: Arguments, span: Span) -> Outcome:
+        deadline, patience, is_taken, is_handled = self._deadline(), self._patience(), False, False
+        try:
+            async with self._transaction(deadline, self.isolation) as transaction:
+                if is_taken := await self._take(transaction, arguments, patience):
+                    await self._handle_in_time(transaction, message, in_batch=False)
+                    is_handled = True
+                    await self._done(transaction, patience)
+            return "processed" if is_taken else "not_taken"
+        except BaseException as error:
+            if self._is_interruption(error):
+                raise
+            if delay := requested_delay(error):
+                return await self._postpone(arguments, delay, patience)
+            span.fail(error)
+            is_outage = deadline.has_passed or sqlstate(error) == DISK_FULL or (is_handled and sqlstate(error) == READ_ONLY)
+            if not is_taken or (is_outage and not decision(error)):  # that uses no attempt (W10)
+                outcome = await self._postpone(arguments, OUTAGE_DELAY, patience)
+            else:
+                if worker := self._worker():
+                    worker.has_lost_connection = any(it and is_lost(it) for it in (error, error.__context__))
+                outcome = await self._record_failure(arguments, error, patience)
+            self._log(message, error, outcome)
+            if isinstance(error, SystemExit):  # a signal handler may have raised it
+                raise
+            return outcome
+
+    async def _store(self, given: Message, within: object) -> None:
+        message = as_stored(given)
+        arguments = with_trace(envelope(message) | content(message))
+        if within is not None:  # an error aborts the caller's transaction, so it is the caller's to handle
+            return await self._put_within(within, arguments)
+        try:
+            await self._put_alone(arguments, self._patience())
+        except Exception as error:
+            if not (sqlstate(error) or "").startswith(INVALID_MESSAGE):
+                raise
+            self._log(message, error, await self._record_failure(arguments, error, self._patience()))
+
+    async def _poll(self, max_messages: int, max_per_context: int = 1) -> list[Message]:
+        due = await self._lease(max_messages, max_per_context)
+        self._polled.update({id(it): it for it in due})
+        return due
+
+    def _patience(self) -> float:
+        """Returns the deadline of a statement that may rightly wait for a handler, such as that of a duplicate (W28)."""
+        return self.lease.total_seconds() + PROMPT_SECONDS if self._worker() else math.inf
+
+    def _is_interruption(self, error: BaseException) -> bool:
+        """Such an error is not the message's fault. It is passed on, so the message is not acknowledged."""
+        return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled) or self._style.is_cancellation(error)
+
+    def _log(self, message: Message, error: BaseException, result: str) -> None:
+        """Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
+        kind, stack = kind_and_stack(error)
+        log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack)
+
+
+def requested_delay(error: BaseException) -> timedelta | None:
+    request = decision(error)
+    return max(request.delay, SHORTEST_DELAY) if isinstance(request, Postpone) else None
