@@ -44,17 +44,21 @@ class Deadline:
             self.timer.cancel() if self.is_async else watchdog.deadlines.discard(self)
             self.lift()
 
-    def expect_answer(self, seconds: float | None = None) -> None:
+    def expect_answer(self, seconds: float | None = None, driver: Driver | None = None) -> None:
+        """psycopg2 sends the BEGIN only with the first statement, so the driver must say when `seconds` applies."""
         self.at = self.now + (PROMPT_SECONDS if seconds is None else seconds)
+        self.beginner = None if seconds is None else driver
 
     def expect_commit(self, driver: Driver, seconds: float) -> None:
         """PostgreSQL answers a cancelled COMMIT with success, although the synchronous standby lacks it (W40)."""
         with self.lock:
-            self.at, self.allow_cancel = self.now + seconds, driver.forbid_cancel()
+            self.expect_answer(seconds)
+            self.allow_cancel = driver.forbid_cancel()
 
     def lift(self) -> None:
         with self.lock:
-            self.at, allow_cancel, self.allow_cancel = math.inf, self.allow_cancel, None
+            self.expect_answer(math.inf)
+            allow_cancel, self.allow_cancel = self.allow_cancel, None
         if allow_cancel:
             allow_cancel()
 
@@ -66,9 +70,10 @@ class Deadline:
             self.schedule()
         self.now += TICK_SECONDS
         with self.lock:
-            if self.now <= self.at:
+            awaits_begin = self.now > PROMPT_SECONDS and self.beginner and not self.beginner.in_transaction()
+            if self.now <= self.at and not awaits_begin:
                 return
-            self.at = math.inf
+            self.expect_answer(math.inf)
             self.has_passed |= not self.is_rolling_back  # a failure before it is still a failure
             log.warning("%s: the database has not answered before the deadline, so its connection is discarded", self.consumer)
             try:

@@ -47,7 +47,8 @@ class Inbox(Transactions[Handler]):
     async def _done(self, transaction: Transaction, seconds: float, lock_timeout: str = "") -> None:
         """The deadline and the lock_timeout are for the COMMIT, which runs the handler's deferred triggers."""
         setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
-        await self._query(transaction, f"SELECT {setting}{self._function('inbox_done', {})}", {})
+        if not transaction.send_with_commit(sql := f"SELECT {setting}{self._function('inbox_done', {})}"):
+            await self._query(transaction, sql, {})
         transaction.deadline.commit_seconds = seconds
 
     async def _put_within(self, within: object, arguments: Arguments) -> None:

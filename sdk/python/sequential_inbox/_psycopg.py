@@ -44,12 +44,12 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
         with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut), ExitStack() as stack:
             try:
                 with driver.beginning_at(isolation):
-                    stack.enter_context(db.transaction())
+                    block = stack.enter_context(db.transaction())
             except OperationalError:
                 if can_drain(self.pool, deadline):
                     self.pool.drain()
                 raise
-            async with PsycopgTransaction(driver, deadline) as transaction:
+            async with PsycopgTransaction(driver, deadline, block) as transaction:
                 yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -73,12 +73,12 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
             stack.enter_context(deadline.watch((driver := Psycopg(db)).cut))
             try:
                 with driver.beginning_at(isolation):
-                    await stack.enter_async_context(db.transaction())
+                    block = await stack.enter_async_context(db.transaction())
             except OperationalError:
                 if can_drain(self.pool, deadline):
                     await self.pool.drain()
                 raise
-            async with PsycopgTransaction(driver, deadline) as transaction:
+            async with PsycopgTransaction(driver, deadline, block) as transaction:
                 yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -95,9 +95,14 @@ def can_drain(pool: object, deadline: Deadline) -> bool:
     return hasattr(pool, "drain") and not deadline.has_passed
 
 
-class PsycopgTransaction:
-    def __init__(self, driver: Psycopg, deadline: Deadline) -> None:
-        self.driver, self.db, self.deadline = driver, driver.db, deadline
+class PsycopgTransaction(Transaction):
+    """Is entered within `block`, the result of psycopg's transaction()."""
+
+    driver: Psycopg
+
+    def __init__(self, driver: Psycopg, deadline: Deadline, block: Any) -> None:
+        self.driver, self.db, self.deadline, self.block = driver, driver.db, deadline, block
+        self.last_statement = ""
         self.proxy: ConnectionProxy | None = None
 
     async def __aenter__(self) -> Self:
@@ -107,6 +112,18 @@ class PsycopgTransaction:
         # If a handler has ended the transaction, the proxy has refused the end of its savepoints, which psycopg counts.
         if kind and not self.db.closed and not self.driver.in_transaction():
             await self.abort()
+        elif not kind and self.last_statement:
+            try:
+                result: Any = self.db.cursor().execute(f"{self.last_statement}; COMMIT", {}, prepare=False)
+                if not isinstance(self.db, Connection):
+                    await result
+            finally:
+                self.block._outer_transaction = self.driver.in_transaction()  # else it would send another COMMIT or ROLLBACK
+
+    def send_with_commit(self, sql: str) -> bool:
+        """If the handler has left a savepoint open, the end of the block must raise before the COMMIT."""
+        self.last_statement = sql if self.is_intact() and self.db._num_transactions == 1 else ""
+        return bool(self.last_statement)
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
         if isinstance(self.db, Connection):
@@ -120,9 +137,6 @@ class PsycopgTransaction:
             yield (proxy,)
         finally:
             proxy._revoke()
-
-    def is_intact(self) -> bool:
-        return self.driver.is_intact()
 
     async def abort(self) -> None:
         if self.proxy:

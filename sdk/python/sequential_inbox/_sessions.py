@@ -18,7 +18,7 @@ from ._drivers.base import Driver
 from ._errors import add_reason, log_callback
 from ._message import Message
 from ._policy import Isolation
-from ._transaction import ENDED, REVOKED
+from ._transaction import ENDED, REVOKED, Transaction
 
 T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
@@ -99,7 +99,7 @@ async def begin(
         vars(connection)["_commit_impl"] = transaction.commit
 
 
-class SqlalchemyTransaction:
+class SqlalchemyTransaction(Transaction):
     """A single message's handler gets the session of the transaction itself, and each handler of a batch a new one."""
 
     loan: Loan
@@ -191,9 +191,6 @@ class SqlalchemyTransaction:
             except Exception as failure:
                 log_callback(self.deadline.consumer, loan.message, failure)
         return is_from_hook
-
-    def is_intact(self) -> bool:
-        return self.driver.is_intact()
 
     async def abort(self) -> None:
         self.revoke(self.batch[-1][0] if self.batch else self.loan)

@@ -4,7 +4,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar
 
 from ._deadline import Deadline
 from ._drivers.base import Driver
@@ -19,15 +19,19 @@ REVOKED = "the handler has ended, so its connection can no longer be used"
 ENDED = "the inbox's transaction or its session has ended: a handler must not commit or roll back, but it can use savepoints"
 
 
-class Transaction(Protocol):
+class Transaction(ABC):
     deadline: Deadline
+    driver: Driver
 
-    @property
-    def driver(self) -> Driver: ...
-
+    @abstractmethod
     async def query(self, sql: str, values: Arguments) -> Sequence[Sequence[Any]]:
         """Runs a statement with placeholders of the form %(name)s, and returns its rows."""
 
+    def send_with_commit(self, sql: str) -> bool:
+        """Puts off a last statement without parameters, which saves a round trip. An ORM keeps its own COMMIT."""
+        return False
+
+    @abstractmethod
     def lend(self, message: Message, in_batch: bool) -> AbstractAsyncContextManager[tuple[object, ...]]:
         """Returns the handler's arguments before the message. With a timeout, the block runs in another thread or task.
 
@@ -37,7 +41,9 @@ class Transaction(Protocol):
 
     def is_intact(self) -> bool:
         """Returns false if the driver knows, without asking the server, that a handler has ended or aborted it."""
+        return self.driver.is_intact()
 
+    @abstractmethod
     async def abort(self) -> None:
         """Cancels the running statement and closes the connection, even while the handler is using it."""
 
@@ -50,7 +56,7 @@ class Transactions(Policy[Handler], ABC):
     def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
-        It has the deadline watch the connection, and does not put off the BEGIN until the first statement.
+        It has the deadline watch the connection.
         """
 
     def _deadline(self) -> Deadline:
@@ -90,5 +96,5 @@ class Transactions(Policy[Handler], ABC):
         self, transaction: Transaction, sql: str, values: Arguments, seconds: float | None = None
     ) -> Sequence[Sequence[Any]]:
         """`seconds` is its deadline. By default, it must be answered promptly."""
-        transaction.deadline.expect_answer(seconds)
+        transaction.deadline.expect_answer(seconds, transaction.driver)
         return await transaction.query(sql, values)

@@ -79,7 +79,7 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
                 db.close()
 
 
-class _DjangoTransaction:
+class _DjangoTransaction(Transaction):
     def __init__(self, atomic: ExitStack, deadline: Deadline, is_outermost: bool) -> None:
         self.atomic, self.deadline, self.is_outermost = atomic, deadline, is_outermost
         self.db = connections[DEFAULT_DB_ALIAS]

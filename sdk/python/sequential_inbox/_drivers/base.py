@@ -15,7 +15,7 @@ CANCEL_SECONDS = 5
 
 class Driver(Protocol):
     async def begin(self, isolation: Isolation | None) -> None:
-        """Sends the BEGIN that the driver would send before the first statement, which may have no deadline.
+        """Sends the BEGIN that the driver would send before the first statement, if it can.
 
         If the connection is dead, that statement fails too, and with an error that the ORM has seen.
         """

@@ -16,11 +16,13 @@ class Psycopg2:
         self.db = db
 
     async def begin(self, isolation: Isolation | None) -> None:
-        with suppress(Error), self.db.cursor() as cursor:  # only a statement makes it send BEGIN; SHOW takes no snapshot
-            cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}" if isolation else "SHOW transaction_isolation")
+        """Only a statement makes it send BEGIN."""
+        if isolation:
+            with suppress(Error), self.db.cursor() as cursor:
+                cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
 
     def in_transaction(self) -> bool:
-        return self.db.info.transaction_status not in NO_TRANSACTION
+        return self.db.status == extensions.STATUS_BEGIN and self.db.info.transaction_status not in NO_TRANSACTION
 
     def is_intact(self) -> bool:
         return self.db.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS
