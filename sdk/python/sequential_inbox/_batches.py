@@ -67,7 +67,7 @@ class Batches:
                 taken, own_lock_timeout = await consumer._take_batch(transaction, arrays(group), consumer._patience())
                 for index, delivery in compress(enumerate(group), taken):
                     to_blame, reached, spans[index] = [delivery], index + 1, consumer._span(delivery.message)
-                    with spans[index].as_current():
+                    with spans[index]:
                         await self.handle(transaction, delivery)
                 to_blame, reached = group, len(group)
                 if any(taken):  # deferred triggers must not meet the short lock_timeout

@@ -10,8 +10,8 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from typing import Self
 
 from ._drivers.base import Driver
 
@@ -32,17 +32,18 @@ class Deadline:
         self.lock = threading.Lock()  # held during a cut, so that no COMMIT begins, and the connection stays out of its pool
         self.allow_cancel: Callable[[], None] | None = None  # only during the COMMIT
 
-    @contextmanager
-    def watch(self, cut: Callable[[bool], None]) -> Iterator[None]:
-        """Encloses BEGIN and COMMIT. `cut` is that of the Driver."""
+    def watch(self, cut: Callable[[bool], None]) -> Self:
+        """Its block encloses BEGIN and COMMIT. `cut` is that of the Driver."""
         self.cut, self.has_connected = cut, True
+        return self
+
+    def __enter__(self) -> None:
         self.expect_answer()
         self.schedule() if self.is_async else watchdog.add(self)
-        try:
-            yield
-        finally:
-            self.timer.cancel() if self.is_async else watchdog.deadlines.discard(self)
-            self.lift()
+
+    def __exit__(self, *_: object) -> None:
+        self.timer.cancel() if self.is_async else watchdog.deadlines.discard(self)
+        self.lift()
 
     def expect_answer(self, seconds: float | None = None, driver: Driver | None = None) -> None:
         """psycopg2 sends the BEGIN only with the first statement, so the driver must say when `seconds` applies."""

@@ -4,8 +4,6 @@ import inspect
 import logging
 import math
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy, deepcopy
 from dataclasses import dataclass
@@ -51,16 +49,6 @@ class WorkerState:
 current_worker: ContextVar[WorkerState | None] = ContextVar("sequential_inbox", default=None)
 
 
-@contextmanager
-def working_as(worker: WorkerState | None) -> Iterator[None]:
-    outer = current_worker.get()
-    current_worker.set(worker)
-    try:
-        yield
-    finally:
-        current_worker.set(outer)  # unlike reset(), this works when an unfinished task is collected
-
-
 @dataclass
 class Run:
     consumer: str
@@ -80,17 +68,13 @@ class Running:
     def __init__(self) -> None:
         self._runs: dict[tuple[str, str | None, str | None], Run] = {}
 
-    @contextmanager
-    def track(self, consumer: str, message: Message, lease: timedelta) -> Iterator[None]:
-        key = consumer, message.type, message.id
+    def add(self, consumer: str, message: Message, lease: timedelta) -> None:
         run = Run(consumer, message.id, time.monotonic() + lease.total_seconds())
-        if self._runs.setdefault(key, run) is not run:
+        if self._runs.setdefault((consumer, message.type, message.id), run) is not run:
             raise RuntimeError("an earlier handler of this message is still running")
-        try:
-            yield
-        finally:
-            del self._runs[key]
-            run.report_if_overdue()
+
+    def remove(self, consumer: str, message: Message) -> None:
+        self._runs.pop((consumer, message.type, message.id)).report_if_overdue()
 
     def report_overdue(self) -> None:
         for run in self._runs.copy().values():
@@ -150,11 +134,17 @@ class HandlerRunner(Inbox[Handler]):
     async def _handle(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
         if message.headers is not None:  # the message may run again (W34)
             object.__setattr__(message := copy(message), "headers", deepcopy(message.headers))
-        with self._running.track(self.name, message, self.lease), working_as(None):
+        self._running.add(self.name, message, self.lease)
+        worker = current_worker.get()
+        current_worker.set(None)  # the handler's own calls are not those of a worker
+        try:
             async with transaction.lend(message, in_batch) as arguments:
                 result = await self._style.call(self.handle, *arguments, message)
                 if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):  # W3
                     raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
+        finally:
+            current_worker.set(worker)  # unlike reset(), this works when an unfinished task is collected
+            self._running.remove(self.name, message)
 
     def _worker(self) -> WorkerState | None:
         """Returns the caller, if it is one of this consumer's workers."""

@@ -5,6 +5,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Sequence
 from datetime import timedelta
+from functools import lru_cache
 from typing import Any
 
 from ._deadline import PROMPT_SECONDS
@@ -122,14 +123,18 @@ class Inbox(Transactions[Handler]):
         return (await self._query(transaction, f"SELECT {self._function(function, arguments)}{source}", arguments, seconds))[0]
 
     def _function(self, function: str, arguments: Arguments) -> str:
-        schema = self.schema.replace('"', '""').replace("%", "%%")
-        placeholders = ", ".join(f'"{name}" => {placeholder(name, it)}' for name, it in arguments.items())
-        return f'"{schema}".{function}({placeholders})'
+        """Leaves out each NULL that is the default, because a parameter costs the driver more than its bytes."""
+        names = [name for name, it in arguments.items() if it is not None or name in ("id", "payload")]
+        return function_call(self.schema, function, *names)
 
 
-def placeholder(name: str, value: object) -> str:
-    """psycopg2 sends a list of strings as text[]."""
-    return f"CAST(%({name})s AS jsonb[])" if name == "headers" and isinstance(value, list) else f"%({name})s"
+@lru_cache(maxsize=1024)
+def function_call(schema: str, function: str, *names: str) -> str:
+    placeholders = {name: f"%({name})s" for name in names}
+    if "ids" in names and "headers" in names:  # psycopg2 sends a list of strings as text[]
+        placeholders["headers"] = "CAST(%(headers)s AS jsonb[])"
+    quoted = schema.replace('"', '""').replace("%", "%%")
+    return f'"{quoted}".{function}(' + ", ".join(f'"{name}" => {it}' for name, it in placeholders.items()) + ")"
 
 
 def to_message(

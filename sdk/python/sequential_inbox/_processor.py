@@ -50,7 +50,7 @@ class Processor(HandlerRunner[Handler]):
     async def _deliver(self, delivery: Delivery) -> Outcome:
         span = self._span(delivery.message)
         try:
-            with span.as_current():
+            with span:
                 outcome = await self._take_and_handle(delivery.message, with_trace(delivery.arguments), span)
         except BaseException as error:
             span.fail(error)

@@ -1,7 +1,7 @@
 """The consumers for psycopg's pools."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -41,16 +41,16 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut), ExitStack() as stack:
+        block = None
+        with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut):
             try:
-                with driver.beginning_at(isolation):
-                    block = stack.enter_context(db.transaction())
+                with driver.beginning_at(isolation), db.transaction() as block:
+                    async with PsycopgTransaction(driver, deadline, block) as transaction:
+                        yield transaction
             except OperationalError:
-                if can_drain(self.pool, deadline):
+                if block is None and can_drain(self.pool, deadline):
                     self.pool.drain()
                 raise
-            async with PsycopgTransaction(driver, deadline, block) as transaction:
-                yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
         if not isinstance(within, Connection):
@@ -69,17 +69,16 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        async with self.pool.connection() as db, AsyncExitStack() as stack:
-            stack.enter_context(deadline.watch((driver := Psycopg(db)).cut))
+        block = None
+        async with self.pool.connection() as db:
             try:
-                with driver.beginning_at(isolation):
-                    block = await stack.enter_async_context(db.transaction())
+                with deadline.watch((driver := Psycopg(db)).cut), driver.beginning_at(isolation):
+                    async with db.transaction() as block, PsycopgTransaction(driver, deadline, block) as transaction:
+                        yield transaction
             except OperationalError:
-                if can_drain(self.pool, deadline):
+                if block is None and can_drain(self.pool, deadline):
                     await self.pool.drain()
                 raise
-            async with PsycopgTransaction(driver, deadline, block) as transaction:
-                yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
         if not isinstance(within, AsyncConnection):
@@ -114,9 +113,7 @@ class PsycopgTransaction(Transaction):
             await self.abort()
         elif not kind and self.last_statement:
             try:
-                result: Any = self.db.cursor().execute(f"{self.last_statement}; COMMIT", {}, prepare=False)
-                if not isinstance(self.db, Connection):
-                    await result
+                await self.driver.run_script(f"{self.last_statement % ()}; COMMIT")
             finally:
                 self.block._outer_transaction = self.driver.in_transaction()  # else it would send another COMMIT or ROLLBACK
 

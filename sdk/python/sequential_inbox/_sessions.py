@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import copy
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, ExceptionContext, TextClause, event, text
@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
 from ._deadline import Deadline
-from ._drivers import driver_of
+from ._drivers import driver_class
 from ._drivers.base import Driver
 from ._errors import add_reason, log_callback
 from ._message import Message
@@ -24,8 +24,9 @@ T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
 
 
-def to_statement(sql: str, values: Mapping[str, object]) -> TextClause:
-    return text(sql.replace(":", r"\:") % {name: f":{name}" for name in values})
+@lru_cache(maxsize=1024)
+def to_statement(sql: str, *names: str) -> TextClause:
+    return text(sql.replace(":", r"\:") % {name: f":{name}" for name in names})
 
 
 def on_error(context: ExceptionContext) -> None:
@@ -109,7 +110,7 @@ class SqlalchemyTransaction(Transaction):
         self.pooled: Any = connection.connection
         self.is_asyncpg = connection.dialect.driver == "asyncpg"
         db = self.pooled.dbapi_connection if self.is_asyncpg else self.pooled.driver_connection
-        self.driver = driver_of(connection.dialect.driver, db)
+        self.driver = driver_class(connection.dialect.driver)(db)
         self.batch: list[tuple[Loan, AsyncExitStack]] = []
         self.is_committed = False
 
@@ -138,7 +139,7 @@ class SqlalchemyTransaction(Transaction):
         self.deadline.lift()  # the handler's after_commit hooks may take long
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
-        return await self.run(lambda: Connection.execute(self.connection, to_statement(sql, values), values).all())
+        return await self.run(lambda: Connection.execute(self.connection, to_statement(sql, *values), values).all())
 
     @asynccontextmanager
     async def lend(self, message: Message, in_batch: bool) -> AsyncIterator[tuple[object]]:

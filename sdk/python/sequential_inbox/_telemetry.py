@@ -2,8 +2,8 @@
 
 import json
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Literal
 
@@ -41,13 +41,16 @@ class Span:
                 self.span = tracer.start_span(f"process {consumer}", parent, trace.SpanKind.CONSUMER, attributes)
                 self.context = trace.set_span_in_context(self.span, parent)
 
-    @contextmanager
-    def as_current(self) -> Iterator[None]:
-        with ExitStack() as stack:
-            if self.context is not None:
-                with suppress(Exception):
-                    stack.callback(context.detach, context.attach(self.context))
-            yield
+    def __enter__(self) -> None:
+        """Makes it the current span."""
+        self.token = None
+        if self.context is not None:
+            with suppress(Exception):
+                self.token = context.attach(self.context)
+
+    def __exit__(self, *_: object) -> None:
+        if self.token is not None:
+            context.detach(self.token)
 
     def fail(self, error: BaseException) -> None:
         self.attributes["error.type"] = type(error).__qualname__

@@ -13,7 +13,7 @@ from ._batches import Batches
 from ._deadline import PROMPT_SECONDS
 from ._errors import is_outage, sqlstate
 from ._gate import gate
-from ._handler import Cancelled, WorkerState, working_as
+from ._handler import Cancelled, WorkerState, current_worker
 from ._leases import Leases, runs
 from ._message import Message, Outcome
 from ._names import DATABASE, Name, NameInUse, names
@@ -190,11 +190,11 @@ class Workers:
     async def work_on(self, worker: WorkerState, share: Batches) -> None:
         """After a second, it only sees a failed batch through, and gives the rest back to other workers (W38)."""
         end = time.monotonic() + SHARE_SECONDS
-        with working_as(worker):
-            while share.todo and not self.is_stopping():
-                await self.step(worker, share)
-                if time.monotonic() > end and not any(it.runs_by_itself for it in share.todo):
-                    break
+        current_worker.set(worker)  # each job has a context of its own
+        while share.todo and not self.is_stopping():
+            await self.step(worker, share)
+            if time.monotonic() > end and not any(it.runs_by_itself for it in share.todo):
+                break
         await self.leases.give_back(share.todo)
 
     async def step(self, worker: WorkerState, share: Batches) -> None:

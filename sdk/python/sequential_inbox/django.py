@@ -15,7 +15,7 @@ from django.utils.connection import ConnectionProxy
 from . import _message
 from ._consumers import Blocking
 from ._deadline import Deadline
-from ._drivers import driver_of
+from ._drivers import driver_class
 from ._drivers.base import Driver
 from ._errors import log_callback
 from ._handler import Running
@@ -67,12 +67,13 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
             with _as_a_request(), deadline.watch(lambda cancels: _driver(db).cut(cancels)), ExitStack() as atomic:
                 # Without durable, an outer transaction would turn this into a savepoint that commits nothing.
                 atomic.enter_context(transaction.atomic(durable=True))
+                own = _DjangoTransaction(db, atomic, deadline, is_outermost)
                 if is_outermost:  # otherwise, this is a savepoint in a TestCase
-                    transaction.on_commit(deadline.lift)  # the handler's callbacks may take long
-                    await _driver(db).begin(isolation)
+                    db.on_commit(deadline.lift)  # the handler's callbacks may take long
+                    await own.driver.begin(isolation)
                 elif isolation:
                     _warn_once(f"{self.name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
-                yield _DjangoTransaction(atomic, deadline, is_outermost)
+                yield own
         finally:
             # Django replaces a dead connection, and returns one to its pool, only at the end of a request.
             if not db.in_atomic_block and db.connection and (db.connection.closed or getattr(db, "pool", None)):
@@ -80,10 +81,9 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
 
 
 class _DjangoTransaction(Transaction):
-    def __init__(self, atomic: ExitStack, deadline: Deadline, is_outermost: bool) -> None:
+    def __init__(self, db: BaseDatabaseWrapper, atomic: ExitStack, deadline: Deadline, is_outermost: bool) -> None:
         self.atomic, self.deadline, self.is_outermost = atomic, deadline, is_outermost
-        self.db = connections[DEFAULT_DB_ALIAS]
-        self.driver = _driver(self.db)
+        self.db, self.driver = db, _driver(db)
         self.thread = threading.current_thread()
 
     async def query(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
@@ -142,7 +142,7 @@ class _DjangoTransaction(Transaction):
 
 
 def _driver(db: Any) -> Driver:
-    return driver_of(db.Database.__name__, db.connection)
+    return driver_class(db.Database.__name__)(db.connection)
 
 
 @cache
@@ -162,7 +162,8 @@ def _as_a_request() -> Iterator[None]:
     """
 
     def others() -> list[BaseDatabaseWrapper]:
-        return [it for it in connections.all(initialized_only=True) if it.alias != DEFAULT_DB_ALIAS and it.connection]
+        opened = connections.all(initialized_only=True) if len(connections.settings) > 1 else []  # each lookup is slow
+        return [it for it in opened if it.alias != DEFAULT_DB_ALIAS and it.connection]
 
     def clean_up() -> None:
         for db in others():

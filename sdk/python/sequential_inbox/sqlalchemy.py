@@ -53,7 +53,7 @@ class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEng
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
         if not isinstance(within, Session | scoped_session | Connection):
             raise wrong_type("within", "a Session or a Connection of SQLAlchemy", within)
-        within.execute(to_statement(sql, values), values)
+        within.execute(to_statement(sql, *values), values)
 
 
 @dataclass
@@ -73,7 +73,7 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
         if not isinstance(within, AsyncSession | async_scoped_session | AsyncConnection):
             raise wrong_type("within", "an AsyncSession or an AsyncConnection of SQLAlchemy", within)
-        await within.execute(to_statement(sql, values), values)
+        await within.execute(to_statement(sql, *values), values)
 
 
 def _engine_and_sessions(

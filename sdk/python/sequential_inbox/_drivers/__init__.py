@@ -1,19 +1,22 @@
 """Finds the Driver for a connection. A driver's library is only imported when one of its connections is at hand."""
 
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from .base import Driver
 
 
-def driver_of(name: str, db: Any) -> Driver:
+@cache
+def driver_class(name: str) -> Callable[[Any], Driver]:
     if name == "psycopg":
         from .psycopg import Psycopg
 
-        return Psycopg(db)
+        return Psycopg
     if name == "psycopg2":
         from .psycopg2 import Psycopg2
 
-        return Psycopg2(db)
+        return Psycopg2
     from .asyncpg import Asyncpg
 
-    return Asyncpg(db)
+    return Asyncpg

@@ -5,11 +5,13 @@ import selectors
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
-from psycopg import AsyncConnection, Connection, Error
-from psycopg.pq import PollingStatus, TransactionStatus
+from psycopg import AsyncConnection, Connection, Error, generators
+from psycopg.abc import PQGen
+from psycopg.errors import error_from_result
+from psycopg.pq import ExecStatus, PollingStatus, TransactionStatus
 from psycopg.pq.abc import PGcancelConn
 
 from .._policy import Isolation
@@ -23,27 +25,40 @@ class Psycopg:
     def __init__(self, db: Connection[Any] | AsyncConnection[Any]) -> None:
         self.db = db
 
-    @contextmanager
-    def beginning_at(self, isolation: Isolation | None) -> Iterator[None]:
+    def beginning_at(self, isolation: Isolation | None) -> AbstractContextManager[None]:
         """Encloses a BEGIN. The public isolation_level could not be reset before the callbacks after the commit."""
-        own = self.db._begin_statement
-        if isolation:
-            self.db._begin_statement = f"BEGIN ISOLATION LEVEL {isolation}".encode()
+        return self.beginning_with(f"BEGIN ISOLATION LEVEL {isolation}") if isolation else nullcontext()
+
+    @contextmanager
+    def beginning_with(self, statement: str) -> Iterator[None]:
+        own, self.db._begin_statement = self.db._begin_statement, statement.encode()
         try:
             yield
         finally:
-            if isolation:
-                self.db._begin_statement = own
+            self.db._begin_statement = own
+
+    async def run_script(self, sql: str) -> None:
+        """Runs several statements in one round trip, without the cost of a cursor."""
+
+        def run(db: Any) -> PQGen[None]:
+            db.pgconn.send_query(sql.encode(db.pgconn._encoding))
+            for result in (yield from generators.execute(db.pgconn)):
+                if result.status == ExecStatus.FATAL_ERROR:
+                    raise error_from_result(result, db.pgconn._encoding)
+
+        await self.wait(run(self.db))
+
+    async def wait(self, steps: PQGen[None]) -> None:
+        if isinstance(self.db, Connection):
+            with self.db.lock:
+                self.db.wait(steps)
+        else:
+            async with self.db.lock:
+                await self.db.wait(steps)
 
     async def begin(self, isolation: Isolation | None) -> None:
-        db = self.db
         with suppress(Error), self.beginning_at(isolation):
-            if isinstance(db, Connection):
-                with db.lock:
-                    db.wait(db._start_query())
-            else:
-                async with db.lock:
-                    await db.wait(db._start_query())
+            await self.wait(self.db._start_query())
 
     def in_transaction(self) -> bool:
         return self.db.pgconn.transaction_status not in NO_TRANSACTION
