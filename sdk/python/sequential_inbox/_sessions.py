@@ -1,12 +1,14 @@
 """The transaction for SQLAlchemy. It works with the synchronous objects, which are also behind those for asyncio."""
 
+import inspect
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import copy
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
+from pkgutil import resolve_name
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, ExceptionContext, TextClause, event, text
+from sqlalchemy import Connection, ExceptionContext, TextClause, __version__, event, text
 from sqlalchemy.exc import ResourceClosedError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, SessionTransaction
@@ -22,6 +24,29 @@ from ._transaction import ENDED, REVOKED, Transaction
 
 T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
+
+PRIVATE_MEMBERS = {
+    "engine:Connection": ["_commit_impl", "_rollback_impl", "_transaction"],
+    "orm:SessionTransaction": ["_prepare_impl"],
+    "pool.base:_ConnectionFairy": ["_connection_record"],
+    "pool.base:_ConnectionRecord": ["finalize_callback"],
+    "dialects.postgresql.asyncpg:AsyncAdapt_asyncpg_connection": ["_start_transaction", "_transaction"],
+}
+
+
+@cache
+def check_private_members(driver: str) -> None:
+    """If SQLAlchemy renamed one that we replace, nothing would fail, but a handler's session could commit its batch."""
+    for owner, names in PRIVATE_MEMBERS.items():
+        members: list[str] = []
+        with suppress(ImportError, AttributeError):
+            found = resolve_name(f"sqlalchemy.{owner}")
+            members = [*dir(found), *inspect.unwrap(found.__init__).__code__.co_names]  # the second has its attributes
+        if (missing := [it for it in names if it not in members]) and ("asyncpg" not in owner or driver == "asyncpg"):
+            raise RuntimeError(
+                f"SQLAlchemy {__version__} lacks {owner.partition(':')[2]}.{missing[0]}, which the consumer needs: "
+                "use SQLAlchemy 2.0.36 to 2.1, or a newer sequential-inbox"
+            )
 
 
 @lru_cache(maxsize=1024)

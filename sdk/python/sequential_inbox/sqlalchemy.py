@@ -18,7 +18,7 @@ from ._consumers import Async, Blocking
 from ._deadline import Deadline
 from ._handler import Running
 from ._policy import Isolation
-from ._sessions import NewSession, begin, to_statement
+from ._sessions import NewSession, begin, check_private_members, to_statement
 from ._transaction import Transaction
 from ._values import wrong_type
 
@@ -41,7 +41,7 @@ class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEng
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
+        check_private_members(_engine_and_sessions(self.engine, Engine, sessionmaker, Session)[0].driver)
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
@@ -62,7 +62,7 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
+        check_private_members(_engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)[0].driver)
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:

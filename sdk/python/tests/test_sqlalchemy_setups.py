@@ -4,10 +4,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from pytest import FixtureRequest, LogCaptureFixture, fixture, mark, raises, warns
+from pytest import FixtureRequest, LogCaptureFixture, MonkeyPatch, fixture, mark, raises, warns
 from sequential_inbox import Message
 from sequential_inbox import sqlalchemy as inbox
-from sqlalchemy import create_engine, event, table, text
+from sequential_inbox._sessions import check_private_members
+from sqlalchemy import __version__, create_engine, event, table, text
 from sqlalchemy.exc import SAWarning, SQLAlchemyError
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -108,6 +109,14 @@ def test_a_sessionmaker_that_could_write_outside_the_transaction_is_refused() ->
         with raises((TypeError, ValueError), match=advice):
             inbox.Consumer(maker, "plain", print)
     assert inbox.Consumer(sessionmaker(engine, binds={ledger_table: engine}), "plain", print).engine.kw["bind"] is engine
+
+
+@mark.parametrize("member", ["engine.Connection._commit_impl", "orm.SessionTransaction._prepare_impl"])
+def test_a_version_without_a_private_member_is_refused(member: str, monkeypatch: MonkeyPatch) -> None:
+    check_private_members.cache_clear()
+    monkeypatch.delattr(f"sqlalchemy.{member}")
+    with raises(RuntimeError, match=f"SQLAlchemy {__version__} lacks {member.partition('.')[2]}.* 2.0.36 to"):
+        inbox.Consumer(create_engine("postgresql+psycopg2://"), "plain", print)
 
 
 AUTOCOMMIT = [{"isolation_level": "AUTOCOMMIT"}, {"execution_options": {"isolation_level": "AUTOCOMMIT"}}]
