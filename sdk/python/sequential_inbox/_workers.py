@@ -24,6 +24,7 @@ from ._styles import Event, Job, Start, join
 FIRST_PAUSE_SECONDS = 0.01
 OUTAGE_SECONDS = 1
 SHARE_SECONDS = 1
+SHORTEST_RUN = 4  # or one busy context would need a poll for each message (W19)
 GATE_SECONDS = 0.02
 TICK_SECONDS = 0.1
 NOT_INSTALLED = "3F000", "42883"
@@ -47,7 +48,8 @@ class Workers:
         self.workers: set[WorkerState] = set()  # the busy ones
         self.wake = self.style.event()  # there may be something to poll
         self.stopping = self.style.event()
-        self.pause = 0.0  # the wait after the last poll, which is 0 if that had a result
+        self.pause = 0.0  # the wait after the last poll
+        self.had_result = True
         self.has_failed = False
         self.has_name = False
 
@@ -58,7 +60,7 @@ class Workers:
         return not (self.has_failed or overdue >= self.concurrency or (overdue and is_stuck))
 
     def is_busy(self) -> bool:
-        return bool(self.workers) or not self.pause
+        return bool(self.workers) or self.had_result
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()
@@ -131,15 +133,22 @@ class Workers:
                 return await self.leases.give_back(due)
         finally:
             gate.leave(self)
+        self.had_result = bool(due)
         if not due:
-            self.pause = min(max(2 * self.pause, FIRST_PAUSE_SECONDS), self.consumer.poll_interval.total_seconds())  # W19
+            self.lengthen_pause()
             self.backpressure.wake_readers()
             return await (self.style.wait(self.stopping, OUTAGE_SECONDS) if due is None else self.sleep(self.pause))
         self.pause = 0
         if due[0].message.alone:
             return await self.run_suspect(start, due)
-        for share in spread(runs(due), idle):
+        for share in spread(contexts := runs(due), idle):
             self.start_worker(start, share)
+        if len(contexts) == 1:  # no other was due, so the next poll would be empty
+            self.lengthen_pause()
+            await self.sleep(self.pause)
+
+    def lengthen_pause(self) -> None:
+        self.pause = min(max(2 * self.pause, FIRST_PAUSE_SECONDS), self.consumer.poll_interval.total_seconds())
 
     async def poll(self, idle: int) -> list[Delivery] | None:
         """Returns None after a failure."""
@@ -147,7 +156,8 @@ class Workers:
         try:
             if not self.has_name:
                 await self.hold_name()
-            return [self.consumer._prepare(it) for it in await self.consumer._poll(min(idle * size, MAX_MESSAGES), size)]
+            due = await self.consumer._poll(min(idle * size, MAX_MESSAGES), max(size, SHORTEST_RUN))
+            return [self.consumer._prepare(it) for it in due]
         except NameInUse:
             raise
         except Exception as error:
@@ -220,7 +230,8 @@ class Workers:
         last, outcome = finished[-1]
         if outcome != "processed":
             rest = pop_run(share.todo, last)[1:]
-            if outcome == "not_taken":  # a recorded failure has ended the leases of its context itself
+            # A recorded failure has ended the leases of its context itself. The process() of a subclass may return None.
+            if outcome not in ("retry", "postponed", "dead_letter"):
                 await self.leases.give_back(rest)
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID
 
 from psycopg import ClientCursor, Connection, InterfaceError, OperationalError, Rollback, sql
@@ -19,6 +20,7 @@ from sequential_inbox import Consumer, Message, Permanent, Postpone
 
 from support import (
     BOOK,
+    NEVER,
     PATIENCE,
     TIMEOUT,
     book,
@@ -77,6 +79,23 @@ def test_work_goes_on_in_a_thread_after_the_main_one_has_ended() -> None:
         threading.Thread(target=work).start()"""
     subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
     assert ledger() == ["m"]
+
+
+def test_one_busy_context_needs_a_poll_for_four_messages() -> None:
+    """The pause is so long that only a worker that finishes ends it."""
+
+    def handle(db: Connection, message: Message) -> None:
+        book(db, message)
+        if message.id == "l":
+            stop.set()
+
+    consumer, stop = Consumer(pool, "billing", handle, poll_interval=NEVER), threading.Event()
+    for id in "abcdefghijkl":
+        consumer.put(Message(id, "busy"))
+    pause = patch.multiple("sequential_inbox._workers", FIRST_PAUSE_SECONDS=PATIENCE, SHARE_SECONDS=PATIENCE)
+    with pause, patch.object(consumer, "_poll", wraps=consumer._poll) as poll:
+        consumer.work(4, stop)
+    assert (ledger(), poll.call_count) == (list("abcdefghijkl"), 3)
 
 
 def test_gevent_can_patch_after_the_import() -> None:
