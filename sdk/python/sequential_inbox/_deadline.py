@@ -95,7 +95,11 @@ class Watchdog:
 
     def add(self, deadline: Deadline) -> None:
         if self.has_thread.acquire(blocking=False):
-            threading.Thread(target=self.run, args=[self.deadlines], name="sequential_inbox deadlines", daemon=True).start()
+            try:
+                threading.Thread(target=self.run, args=[self.deadlines], name="sequential_inbox deadlines", daemon=True).start()
+            except RuntimeError:  # the process has too many threads, so the next transaction tries again
+                self.has_thread.release()
+                raise
         self.deadlines.add(deadline)
 
     def run(self, deadlines: set[Deadline]) -> None:
