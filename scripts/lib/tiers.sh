@@ -14,13 +14,13 @@ in_suite=^$suite_crate/suite/
 in_conformance=^inbox-conformance/conformance/
 
 # The modules of tests/suite that are about the rules for messages, and not about their cost.
-rule_tests=$in_suite$(any_of faults order streams stored::{collations,ended,loss,retried})::
+rule_tests=$in_suite$(any_of faults order streams retention::streams stored::{collations,ended,loss,order,retried})::
 
 # The first tier compiles only the libraries and these test programs, so its lists name each program in full.
 first_programs=(--lib --test=suite --test=fuzz --test=conformance)
 first_tests=$(any_of \
     "$rule_tests" \
-    "$in_suite$(any_of compiled_take guard layers packaging promises stored::order)::" \
+    "$in_suite$(any_of compiled_take guard layers packaging promises)::" \
     "$in_suite.*::from_the_last_release$" \
     '^sequential-inbox/(sequential_inbox_client|suite)/' \
     '^inbox-fuzz/fuzz/(.*_keeps_its_guarantees|both_editions_.*)$')
