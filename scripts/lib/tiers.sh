@@ -30,7 +30,7 @@ tool_tests=$(any_of /install::tools:: through_pgbouncer)
 never_first=$(any_of "$tool_tests" '::from_older_releases$')
 
 # The conformance suite has a module for each driver. The first tier has one driver of each client.
-rust_driver=rust_or_yours
+rust_driver=rust_sqlx
 first_cases=$in_conformance$(any_of psycopg typescript spring "$rust_driver" rules)::
 
 # The first two tiers test these drivers with the extension, and all others with inbox.sql, which has more cases.
