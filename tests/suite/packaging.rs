@@ -67,8 +67,9 @@ fn cargo_runs_every_test_in_this_folder() {
     let manifest = read("tests/Cargo.toml");
     for entry in fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
+        let is_test = name.ends_with(".rs") && name != "build.rs";
         assert!(
-            !name.ends_with(".rs") || manifest.contains(&format!("path = \"{name}\"")),
+            !is_test || manifest.contains(&format!("path = \"{name}\"")),
             "{name}"
         );
     }
