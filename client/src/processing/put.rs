@@ -20,7 +20,7 @@ const MOST_REPEATS: u32 = 20;
 const LONGEST_REPEATING: Duration = Duration::from_secs(30);
 
 /// New connections may be read-only too.
-const MOST_READ_ONLY_REPEATS: u32 = 2;
+const MOST_READ_ONLY_REPEATS: u32 = 4;
 
 /// It deduplicates, so it can be repeated if the pool's connection is dead, silent or demoted.
 pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(

@@ -14,7 +14,7 @@ type Recorded = "retry" | "dead_letter" | "ignored";
 const PUT_REPEATS = 20;
 const PUT_REPEAT_MS = 30_000;
 /** New connections may be read-only too. */
-const READ_ONLY_REPEATS = 2;
+const READ_ONLY_REPEATS = 4;
 
 /**
  * Ends a batch's deadlock with another batch, and that of a handler whose second connection waits for its own batch

@@ -15,7 +15,7 @@ from ._policy import Handler
 from ._transaction import Arguments, Transaction, Transactions
 
 MAX_REPEATS = 20
-MAX_READ_ONLY_REPEATS = 2  # new connections may be read-only too
+MAX_READ_ONLY_REPEATS = 4  # new connections may be read-only too
 REPEAT_SECONDS = 30
 
 # A text payload comes only as text: its bytes would add twice its size, in hexadecimal.

@@ -165,7 +165,7 @@ pub fn process_and_put_leave_a_demoted_primary(example: Example, edition: Editio
         });
         let refusals = count_in_server_log(run, work::READ_ONLY) - refusals;
         assert!(
-            refusals <= 3,
+            refusals <= 5,
             "one `{command}` has met 25006 {refusals} times"
         );
         work::promote(run);

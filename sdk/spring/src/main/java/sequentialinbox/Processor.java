@@ -14,7 +14,7 @@ final class Processor {
     /** A delay of 0 gives a message back. It would keep its place at the front, and starve the others (W9). */
     private static final Duration SHORTEST_DELAY = Duration.ofMillis(100);
     private static final int PUT_REPEATS = 20;
-    private static final int PUT_REPEATS_IF_READ_ONLY = 2;
+    private static final int PUT_REPEATS_IF_READ_ONLY = 4;
     private static final long PUT_MILLIS = 30_000;
 
     private final Calls calls;
