@@ -124,8 +124,11 @@ final class HandlerTransaction implements TransactionSynchronization {
             });
         } catch (RuntimeException | Error later) {
             // A failed rollback must not hide its cause, but it can tell why the server has ended the session.
-            if (error != null) error.addSuppressed(later);
-            if (error == null) error = later;
+            if (error == null) {
+                error = later;
+            } else if (!Errors.chain(later).contains(error)) {
+                error.addSuppressed(later);
+            }
         } finally {
             leaveSpan.run();
         }
@@ -154,8 +157,7 @@ final class HandlerTransaction implements TransactionSynchronization {
             var level = calls.options().isolation();
             // For a transaction manager that validates the methods that join.
             if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
-            commit = Commit.register(
-                transactions.manager(), transaction, session, () -> calls.done(session, deliveries.get(0), taken));
+            commit = Commit.register(transactions.manager(), transaction, session, this::done);
             TransactionSynchronizationManager.registerSynchronization(this);
             for (int i = 0; i < deliveries.size(); i++) {
                 culprit = i;
@@ -171,6 +173,16 @@ final class HandlerTransaction implements TransactionSynchronization {
         } catch (Throwable thrown) {
             error = thrown;
             transaction.setRollbackOnly();
+        }
+    }
+
+    /** Keeps the error, because Spring throws another one if the rollback fails too. */
+    private void done() {
+        try {
+            calls.done(session, deliveries.get(0), taken);
+        } catch (RuntimeException thrown) {
+            error = thrown;
+            throw thrown;
         }
     }
 

@@ -154,13 +154,13 @@ final class Session implements TransactionSynchronization {
         afterCompletion(STATUS_COMMITTED);
     }
 
-    /** If COMMIT loses its connection, Spring tries a rollback, and throws only that one's error. */
+    /** If COMMIT or a call just before it loses the connection, Spring tries a rollback, and throws only that one's error. */
     @Override
     public synchronized void afterCompletion(int status) {
         if (!isOurs) return;
-        if (isCommitting && status != STATUS_COMMITTED && driver.getQueryExecutor().isClosed()) {
+        if (willCommit && status != STATUS_COMMITTED && driver.getQueryExecutor().isClosed()) {
             var silence = Time.now() >= timesOutAt ? new SocketTimeoutException() : null;
-            lostCommit = new SQLException("the connection was lost during COMMIT", "08006", silence);
+            lostCommit = new SQLException("the connection was lost while committing", "08006", silence);
         }
         setTimeout(null); // not every pool does that
         isOurs = false;

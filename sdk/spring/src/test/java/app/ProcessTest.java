@@ -159,18 +159,34 @@ class ProcessTest extends WithApplication {
     @Test
     void theReasonOfAnEndedSessionIsRecorded() {
         var observer = database.jdbc();
-        for (var id : List.of("queries", "throws")) {
+        for (var id : List.of("queries", "throws", "returns")) {
             assertEquals(RETRY, outcome(id, message -> {
                 var pid = jdbc.queryForObject("SELECT pg_backend_pid()", Integer.class);
                 jdbc.execute("SET LOCAL idle_in_transaction_session_timeout = 1");
                 await(() -> observer.queryForList("SELECT FROM pg_stat_activity WHERE pid = ?", pid).isEmpty());
                 if (id.equals("throws")) throw new IOException("503");
-                book(id);
+                if (id.equals("queries")) book(id);
             }));
             var error = jdbc.queryForObject(
                 "SELECT last_error FROM mail.inbox_messages WHERE idempotence_id = ?", String.class, id);
             assertTrue(error.contains("idle-in-transaction timeout"), error);
         }
+    }
+
+    @Test
+    void aPutIsRepeatedIfTheServerEndsItsSessionDuringTheCommit() {
+        jdbc.execute("""
+            CREATE SEQUENCE commits;
+            CREATE FUNCTION end_session() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+                PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(600) WHERE nextval(''public.commits'') <= 5;
+                RETURN NULL;
+            END';
+            CREATE CONSTRAINT TRIGGER end_session AFTER INSERT ON mail.sequenced_message INITIALLY DEFERRED
+                FOR EACH ROW WHEN (NEW.idempotence_id = 'ends') EXECUTE FUNCTION end_session()""");
+        var consumer = inbox.consumer("ending", message -> book(message.id()));
+        consumer.put(message("ends"));
+        consumer.drain();
+        assertEquals(List.of("ends"), takeLedger());
     }
 
     /** The first handler ends when its duplicate has given up one wait, and has begun the next. */
