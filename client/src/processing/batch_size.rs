@@ -165,7 +165,7 @@ mod tests {
             [fail(), fail(), fail(), fail()],
             [(120, false), (240, false), (480, true), (960, false)]
         );
-        assert_eq!((0..10).map(|_| fail()).last(), Some((12_000, false)));
+        assert_eq!([(); 10].map(|()| fail())[9], (12_000, false));
         size.after_batch(4, SLOW);
         assert_eq!(fail(), (120, false));
     }

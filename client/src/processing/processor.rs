@@ -193,58 +193,55 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         let result = self
             .transact_batch(&Vec::from_iter(&deliveries), &mut progress)
             .await;
-        let error = match self.slot.checked(result).await {
-            Ok(taken) => {
-                self.size.after_batch(jobs.len(), start.elapsed());
-                let mut observations = progress.observations.into_iter().map(|it| it.1);
-                let outcomes = deliveries.iter().zip(taken).map(|(delivery, is_taken)| {
-                    let outcome = if is_taken {
-                        Outcome::Processed
-                    } else {
-                        Outcome::NotTaken
-                    };
-                    let observation = is_taken.then(|| observations.next()).flatten();
-                    let observation =
-                        observation.unwrap_or_else(|| Observation::start(self.policy, delivery));
-                    observation.end(Some(outcome), None);
-                    outcome
-                });
-                return outcomes.collect();
+        let taken = match self.slot.checked(result).await {
+            Ok(taken) => taken,
+            Err(error) => {
+                self.after_failed_batch(jobs, progress, &error, start.elapsed());
+                return Vec::new();
             }
-            Err(error) => error,
         };
+        self.size.after_batch(jobs.len(), start.elapsed());
+        for (_, observation) in progress.observations {
+            observation.end(Some(Outcome::Processed), None);
+        }
+        let outcomes = deliveries.iter().zip(taken).map(|(delivery, is_taken)| {
+            if is_taken {
+                return Outcome::Processed;
+            }
+            Observation::start(self.policy, delivery).end(Some(Outcome::NotTaken), None);
+            Outcome::NotTaken
+        });
+        outcomes.collect()
+    }
 
+    /// The message that has failed will run by itself, or each one if nobody knows which.
+    fn after_failed_batch(
+        &self,
+        jobs: &mut [Job<'m>],
+        progress: Progress,
+        error: &Error,
+        took: Duration,
+    ) {
         let last = progress.observations.last().map(|it| it.0);
         let culprit = last.filter(|_| !progress.is_committing);
-        progress
-            .observations
-            .into_iter()
-            .for_each(|it| it.1.end_as_repeated());
-        if self
-            .size
-            .after_failed_batch(culprit.map_or(jobs.len(), |it| it + 1), start.elapsed())
-        {
-            let is_slow = matches!(&error, Error::Handler { source, .. } if source.is::<Slow>());
-            let reason = if is_slow {
-                &Slow.to_string()
-            } else {
-                error.sqlstate().unwrap_or("an error")
+        for (_, observation) in progress.observations {
+            observation.end_as_repeated();
+        }
+        let reached = culprit.map_or(jobs.len(), |it| it + 1);
+        if self.size.after_failed_batch(reached, took) {
+            let reason = match error {
+                Error::Handler { source, .. } if source.is::<Slow>() => &Slow.to_string(),
+                _ => error.sqlstate().unwrap_or("an error"),
             };
-            warn!(
-                consumer = self.policy.name,
-                reason, "batches keep failing, so they are seldom tried"
-            );
+            let consumer = &self.policy.name;
+            warn!(consumer, reason, "batches keep failing, and become rare");
         }
-        match culprit {
-            Some(place) if Ended::is(&error) => {
-                jobs[place].runs_alone = Some(Alone::Ended(Failure::of(&error)))
-            }
-            Some(place) => jobs[place].runs_alone = Some(Alone::Failed),
-            None => jobs
-                .iter_mut()
-                .for_each(|it| it.runs_alone = Some(Alone::Failed)),
+        for job in &mut jobs[culprit.unwrap_or(0)..reached] {
+            job.runs_alone = Some(match culprit {
+                Some(_) if Ended::is(error) => Alone::Ended(Failure::of(error)),
+                _ => Alone::Failed,
+            });
         }
-        Vec::new()
     }
 
     /// Returns for each message whether it was taken.

@@ -17,7 +17,7 @@ use crate::{
     processing::{
         connection::{Connected, Slot},
         handler::AnyHandler,
-        job::Job,
+        job::{Alone, Job},
         outcome::Outcome,
         processor::{Caller, Processor},
     },
@@ -143,10 +143,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
 
     async fn work_on_share(&mut self) -> Result<(), Error> {
         let mut start = Instant::now();
-        while !self.jobs.is_empty()
-            && !self.workers.stop.is_cancelled()
-            && start.elapsed() <= LONGEST_SHARE
-        {
+        while self.goes_on(start) {
             let outcomes = self.processor.process_next(&mut self.jobs).await?;
             if outcomes.is_empty() {
                 // If a slow batch that has failed were given back, its bad message might never run by itself.
@@ -156,6 +153,14 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
             }
         }
         Ok(())
+    }
+
+    /// A message that has ended its batch's transaction must not be given back, because it would run again.
+    fn goes_on(&self, start: Instant) -> bool {
+        let has_time = !self.workers.stop.is_cancelled() && start.elapsed() <= LONGEST_SHARE;
+        self.jobs
+            .iter()
+            .any(|it| has_time || matches!(it.runs_alone, Some(Alone::Ended(_))))
     }
 
     /// Also removes the messages that cannot run, because they are behind one that was not processed.

@@ -1,11 +1,18 @@
 //! A handler that ends its transaction commits each later write by itself, so it must not run again.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use futures_util::FutureExt;
 use sequential_inbox_client::{Consumer, HandlerError, Message, Status, consumer::Outcome};
 use sqlx::{Connection, PgConnection};
 use tokio_postgres::Transaction;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     consumer::{self, inbox, sqlx_pool},
@@ -97,4 +104,47 @@ async fn a_nested_begin_of_sqlx_that_is_dropped_ends_the_transaction() {
         );
         assert_eq!((database.count("ledger"), database.count(ENDED)), (4, 1));
     }
+}
+
+/// The first handler that is second in a transaction ends it, and stops the workers.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_does_not_give_back_a_message_that_has_ended_its_batch() {
+    type State = (Arc<AtomicI64>, CancellationToken);
+    async fn handler(
+        db: &mut Transaction<'_>,
+        _: &Message<'_>,
+        (last, stop): State,
+    ) -> Result<(), HandlerError> {
+        let id = db
+            .query_typed_one("SELECT txid_current()", &[])
+            .await?
+            .get(0);
+        if last.swap(id, SeqCst) == id && !stop.is_cancelled() {
+            stop.cancel();
+            db.batch_execute("ROLLBACK").await?;
+        }
+        Ok(())
+    }
+    let (database, stop) = (Inbox::new(), CancellationToken::new());
+    let consumer =
+        inbox(database.pool(2)).consumer("billing", handler, (Arc::default(), stop.clone()));
+    let mut sent = 0;
+    // A slow machine needs more rounds until the workers use batches, and a new consumer tries them sooner.
+    while !stop.is_cancelled() {
+        database.execute(&format!("SELECT inbox_put('billing', ({sent} + n)::text, NULL, '') FROM generate_series(1, 20) AS n"));
+        sent += 20;
+        let is_over = async {
+            while !stop.is_cancelled() && database.count("inbox_messages") > 0 {
+                stop.run_until_cancelled(tokio::time::sleep(Duration::from_millis(50)))
+                    .await;
+            }
+        };
+        consumer
+            .clone()
+            .batch_size(8)
+            .work(1, is_over)
+            .await
+            .unwrap();
+    }
+    assert_eq!(database.count(ENDED), 1);
 }

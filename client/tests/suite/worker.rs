@@ -14,6 +14,7 @@ use sqlx::PgPool;
 use tokio::{
     sync::{Barrier, Notify},
     task::{JoinHandle, block_in_place},
+    time::{sleep, timeout},
 };
 use tokio_postgres::{Client, types::Type};
 use tokio_util::sync::CancellationToken;
@@ -280,13 +281,19 @@ async fn a_short_poll_does_not_mean_that_nothing_is_due() {
 async fn g5_a_handler_that_breaks_its_batch_harms_no_other_message() {
     let disconnect = "SELECT pg_terminate_backend(pg_backend_pid())";
     for fault in ["ROLLBACK", "SELECT 1 / 0", disconnect] {
-        let (inbox, stop) = (Inbox::new(), CancellationToken::new());
-        let billing = Consumer::new("billing").stop_with(stop.clone());
-        let billing = billing.lease(HOUR).give_up_after(1).batch_size(8);
-        let (team, pool) = (billing.clone(), inbox.pool(1));
-        let workers = tokio::spawn(async move {
-            let (last, culprit) = (Mutex::new(0), OnceLock::new());
-            let working = team.work(
+        let (inbox, last, culprit) = (Inbox::new(), Mutex::new(0), OnceLock::new());
+        let (pool, mut sent) = (inbox.pool(1), 0);
+        // A slow machine needs more rounds until the workers use batches, and new ones try them sooner.
+        while inbox.count("inbox_dead_letters") == 0 {
+            assert!(sent < 2000, "no batch has reached its second handler");
+            inbox.execute(&format!(
+                "SELECT inbox_put('billing', ({sent} + n)::text, NULL, '') FROM generate_series(1, 20) AS n"
+            ));
+            sent += 20;
+            let stop = CancellationToken::new();
+            let billing = Consumer::new("billing").stop_with(stop.clone());
+            let billing = billing.lease(HOUR).give_up_after(1).batch_size(8);
+            let working = billing.work(
                 || pool.get(),
                 1,
                 |tx, message| {
@@ -306,21 +313,20 @@ async fn g5_a_handler_that_breaks_its_batch_harms_no_other_message() {
                     })
                 },
             );
-            working.await.unwrap();
-            culprit.into_inner().unwrap()
-        });
-        // A slow machine needs more rounds until the workers use batches.
-        let mut sent = 0;
-        block_in_place(|| {
-            wait_for("a batch", || {
-                inbox.execute(&format!("SELECT inbox_put('billing', ({sent} + n)::text, NULL, '') FROM generate_series(1, 20) AS n"));
-                sent += 20;
-                inbox.wait_for(0, "inbox_messages WHERE status <> 'dead'");
-                (inbox.count("inbox_dead_letters") > 0).then_some(())
-            })
-        });
-        stop.cancel();
-        let (culprit, dead) = (workers.await.unwrap(), inbox.dead_letters());
+            let draining = async {
+                let client = inbox.connect().await;
+                let stored = "SELECT FROM inbox_messages WHERE status <> 'dead'";
+                while !client.query(stored, &[]).await.unwrap().is_empty() {
+                    sleep(Duration::from_millis(50)).await;
+                }
+                stop.cancel();
+            };
+            let both = timeout(Duration::from_secs(120), async {
+                tokio::join!(working, draining)
+            });
+            both.await.unwrap().0.unwrap();
+        }
+        let (culprit, dead) = (culprit.into_inner().unwrap(), inbox.dead_letters());
         assert!(
             dead.len() == 1 && dead[0].starts_with(&format!("{culprit}|1|")),
             "{dead:?}"
