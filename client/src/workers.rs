@@ -226,11 +226,14 @@ impl Workers {
     /// Logs an error that may pass (W24). Stops all workers and returns the error if it cannot (W25).
     fn survive(&self, error: Error) -> Result<(), Error> {
         let (consumer, sqlstate) = (&*self.policy.name, error.sqlstate());
-        // An invalid argument, a missing database or schema, a missing object or privilege.
-        if matches!(
-            sqlstate.and_then(|it| it.get(..2)),
-            Some("22" | "3D" | "3F" | "42")
-        ) {
+        let is_misconfigured = match sqlstate.and_then(|it| it.get(..2)) {
+            // The database is missing.
+            Some("3D") => true,
+            // An invalid argument, or a missing schema, object or privilege. A refused login may be maintenance.
+            Some("22" | "3F" | "42") => !error.needs_new_connection(),
+            _ => false,
+        };
+        if is_misconfigured {
             self.stop.cancel();
             return Err(error);
         }

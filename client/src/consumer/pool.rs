@@ -5,7 +5,6 @@ use futures_util::future::BoxFuture;
 use crate::{
     deadline::{DEADLINE, within},
     driver::Driver,
-    error::Error,
     processing::connection::Connected,
 };
 
@@ -43,8 +42,8 @@ pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Drive
 mod for_sqlx {
     use sqlx::{PgConnection, PgPool, Postgres, pool::PoolConnection};
 
-    use super::{BoxFuture, Connected, Error, Pool};
-    use crate::processing::connection::Pooled;
+    use super::{BoxFuture, Connected, Pool};
+    use crate::{error::Error, processing::connection::Pooled};
 
     impl Pool for PgPool {
         type Driver = PgConnection;
@@ -74,8 +73,8 @@ mod for_deadpool {
     use deadpool_postgres::Object;
     use tokio_postgres::Client;
 
-    use super::{BoxFuture, Connected, Error, Pool};
-    use crate::processing::connection::Pooled;
+    use super::{BoxFuture, Connected, Pool};
+    use crate::{error::Error, processing::connection::Pooled};
 
     impl Pool for deadpool_postgres::Pool {
         type Driver = Client;
@@ -105,8 +104,8 @@ mod for_bb8 {
     use bb8::{ManageConnection, PooledConnection};
     use tokio_postgres::Client;
 
-    use super::{BoxFuture, Connected, Driver, Error, Pool};
-    use crate::processing::connection::Pooled;
+    use super::{BoxFuture, Connected, Driver, Pool};
+    use crate::{error::Error, processing::connection::Pooled};
 
     impl<M: ManageConnection<Connection = Client, Error = tokio_postgres::Error>> Pool
         for bb8::Pool<M>
