@@ -279,7 +279,7 @@ pub fn batches_that_keep_failing_are_seldom_tried(example: Example, edition: Edi
 }
 
 /// Lets the workers drain lines until they do so in batches.
-pub fn drain_a_hot_context(run: &mut Run, name: &str) {
+fn drain_a_hot_context(run: &mut Run, name: &str) {
     repeat_until("a hot context to drain in batches", name, |name| {
         let messages = line(CONSUMER, name, 40);
         store(run, &messages, 0);

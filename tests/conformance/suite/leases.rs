@@ -3,7 +3,6 @@
 use inbox_test_support::wait_for;
 
 use crate::{
-    batches::{self, BATCHES},
     driver::Example,
     message::{line, steps},
     run::Run,
@@ -74,14 +73,13 @@ pub fn gives_messages_back_after_an_outage(run: &mut Run) {
 
 /// A worker has three messages of a context. The first one commits, and the server is gone before it can say so.
 pub fn gives_back_the_run_behind_an_unnoticed_commit(example: Example, edition: Edition) {
-    let run = &mut Run::with(edition.database(), example, BATCHES);
+    let run = &mut Run::new(example, edition, cluster().port());
     let name = run.database.name().to_owned();
     work::start(run, "work");
     watch(run);
     let mut rounds = 0..;
     wait_for("a poll to return a run", || {
         let round = rounds.next()?;
-        batches::drain_a_hot_context(run, &format!("hot-{round}"));
         let messages = line(CONSUMER, &format!("unnoticed-{round}"), 3);
         run.plan(&messages[0], "hanging_commit", 1);
         store(run, &messages, 0);
@@ -89,7 +87,7 @@ pub fn gives_back_the_run_behind_an_unnoticed_commit(example: Example, edition: 
             run,
             "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'SyncRep')",
         );
-        let is_run = run.holds("SELECT count(leased_until) = 3 FROM inbox.sequenced_message");
+        let is_run = run.holds("SELECT count(leased_until) = 3 FROM inbox.inbox_messages");
 
         let refusals = |run: &Run| count_in_server_log(run, "permission denied for database");
         let before = refusals(run);

@@ -153,7 +153,7 @@ const CASES: &[Case] = cases! {
     29: Calls(outages::put_repeats_on_another_connection, ONE) if Complete;
     30: Work(leases::gives_messages_back_after_an_outage);
     30: Work(refusals::a_full_disk_makes_no_suspect);
-    30: Quick(leases::gives_back_the_run_behind_an_unnoticed_commit) if Batches;
+    30: Quick(leases::gives_back_the_run_behind_an_unnoticed_commit);
     31: Quick(catching_up::the_reader_yields_to_busy_workers);
     32: Own(outages::the_shutdown_timeout_gives_messages_back);
     33: Work(catching_up::says_whether_its_workers_are_alive);
