@@ -35,8 +35,7 @@ record Calls(
      */
     record Taken(List<Boolean> flags, String place, String lockTimeout) {}
 
-    static final String CANCELLED = "57014";
-
+    private static final String CANCELLED = "57014";
     private static final int FIRST_TRY_SECONDS = 5;
     private static final RowMapper<String> TEXT = (row, number) -> row.getString(1);
     private static final String PLACE = "concat_ws(' ', current_database(), inet_server_addr(), inet_server_port())";
@@ -49,6 +48,11 @@ record Calls(
 
     Calls(Database database, String consumer, Inbox.Policy policy, Options options) {
         this(database, consumer, policy, options, new AtomicBoolean(), new AtomicInteger());
+    }
+
+    /** Whether we have cancelled a first try. An earlier cancellation is a DBA's, and the call must not wait again. */
+    static boolean hasUsedUpFirstTry(Throwable error, long startedAt) {
+        return Errors.hasSqlstate(error, CANCELLED) && Time.since(startedAt) >= FIRST_TRY_SECONDS * 1000L;
     }
 
     /** For all whose COMMIT waits for a synchronous standby. */

@@ -60,8 +60,9 @@ final class Processor {
     }
 
     private Outcome process(Delivery delivery, Span span, Owner owner) {
+        var startedAt = Time.now();
         var result = transact(List.of(delivery), List.of(span), owner, false);
-        if (result.taken().isEmpty() && Errors.hasSqlstate(result.error(), Calls.CANCELLED)) {
+        if (result.taken().isEmpty() && Calls.hasUsedUpFirstTry(result.error(), startedAt)) {
             result = transact(List.of(delivery), List.of(span), owner, true);
         }
         var isTaken = result.taken().contains(true);
@@ -126,7 +127,7 @@ final class Processor {
                     fail(delivery, error, true); // the message is invalid
                     return;
                 }
-                if (!mayWait && Errors.hasSqlstate(error, Calls.CANCELLED)) {
+                if (!mayWait && Calls.hasUsedUpFirstTry(error, startedAt)) {
                     mayWait = true;
                     continue;
                 }
