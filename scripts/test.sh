@@ -202,8 +202,8 @@ first_tier() {
     in_background rust suite "Rust tests: rules, promises, client, fuzzer" \
         rust_tests "$first_tests" "$never_first" "${first_programs[@]}"
     conformance "conformance of the four clients" "$first_cases"
-    in_background spring test_packages spring
-    test_packages python node
+    in_background packages test_packages spring node
+    test_packages python
     wait_for_background
 }
 
