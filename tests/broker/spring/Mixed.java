@@ -35,7 +35,8 @@ class Mixed {
             @Value("${batches:false}") boolean hasBatches) {
         var jpa = SharedEntityManagerCreator.createSharedEntityManager(entities);
         consumer = inbox.consumer("orders", POLICY, message -> {
-            traceTransaction(message);
+            trace(message, "is taken after " + message.attempts() + " attempts");
+            if (!hasBatches) traceCommit(message); // a handler that registers a synchronization runs by itself
             int sku = message.parse(bytes -> Integer.valueOf(new String(bytes, UTF_8).replaceAll("\\D", "")));
             jpa.createNativeQuery("INSERT INTO reservation (message_id, order_id, sku) VALUES (?, ?, ?)")
                 .setParameter(1, message.id()).setParameter(2, message.context()).setParameter(3, sku).executeUpdate();
@@ -71,8 +72,7 @@ class Mixed {
         messages.forEach(it -> trace(it, "has the outcome " + outcomes.next()));
     }
 
-    private static void traceTransaction(Inbox.Message message) {
-        trace(message, "is taken after " + message.attempts() + " attempts");
+    private static void traceCommit(Inbox.Message message) {
         TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
             public void afterCompletion(int status) {
