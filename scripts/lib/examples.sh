@@ -18,8 +18,10 @@ oxlint() {
 
 # Warnings are errors, except those about optional jars that Debian's manifests name.
 build_java() {
-    local jars=/usr/share/java
+    local folder=$EXAMPLES_BUILD/java
     need javac jdbc
-    export CLASSPATH=$EXAMPLES_BUILD/java:$jars/postgresql.jar:$jars/HikariCP.jar:$jars/slf4j-api.jar:$jars/slf4j-nop.jar
-    javac -encoding UTF-8 -Xlint:all,-path -Werror -d "$EXAMPLES_BUILD/java" examples/java/Consumer.java "$drivers/Driver.java"
+    mkdir -p "$folder"
+    ln --symbolic --force --target-directory="$folder" /usr/share/java/{postgresql,HikariCP,slf4j-api,slf4j-nop}.jar
+    javac -encoding UTF-8 -Xlint:all,-path -Werror -cp "$folder/*" -d "$folder" \
+        examples/java/Consumer.java "$drivers/Driver.java"
 }

@@ -155,7 +155,14 @@ impl Example {
             Self::Nats => python(database, "nats_driver"),
             Self::Webhook => python(database, "webhook_driver"),
             Self::Typescript => service(database, "node", &[&built("typescript/driver.js")]),
-            Self::Java => service(database, "java", &["-XX:TieredStopAtLevel=1", "Driver"]),
+            Self::Java => {
+                let path = format!("{0}:{0}/*", built("java"));
+                service(
+                    database,
+                    "java",
+                    &["-XX:TieredStopAtLevel=1", "-cp", &path, "Driver"],
+                )
+            }
             Self::Spring => {
                 let mut command = service(database, "java", &SMALL_JVM);
                 command.args([

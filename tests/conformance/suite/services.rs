@@ -39,17 +39,27 @@ fn expect_ledger(database: &Database, ids: &[&str]) {
     assert_eq!(database.value::<Vec<String>>(ledger), ids);
 }
 
-/// Makes the inbox unusable until the service's call of this function has failed.
+/// Makes the inbox unusable until the service's call of this function has failed. A revoked privilege would not do,
+/// because that stops the workers for good.
 fn outage(database: &Database, function: &str, meanwhile: impl FnOnce()) {
-    database.execute("REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA inbox FROM service");
+    let calls =
+        "FROM pg_proc WHERE proname IN ('inbox_poll', 'inbox_take', 'inbox_put', 'inbox_postpone')";
+    let [working, failing] = [
+        "pg_get_functiondef(oid)",
+        "format($$CREATE OR REPLACE FUNCTION inbox.%1$s(%2$s) RETURNS %3$s LANGUAGE plpgsql
+                      AS 'BEGIN RAISE io_error USING MESSAGE = ''%1$s is out of order''; END'$$,
+                proname, pg_get_function_arguments(oid), pg_get_function_result(oid))",
+    ]
+    .map(|it| database.value::<String>(&format!("SELECT string_agg({it}, ';') {calls}")));
+    database.execute(&failing);
     meanwhile();
-    let refusal = format!("permission denied for function {function}");
+    let refusal = format!("{function} is out of order");
     wait_for(&refusal, || {
         server_log(database)
             .into_iter()
             .find(|line| line.ends_with(&refusal))
     });
-    database.execute("SELECT inbox.inbox_grant('service', 'consumer')");
+    database.execute(&working);
 }
 
 #[test]
