@@ -10,7 +10,7 @@ import type { Outcome, Processor } from "./processor.js";
 import { runOf, runsOf, spread } from "./runs.js";
 import { onAbort } from "./signals.js";
 import { after, Bell, waitAtMost } from "./time.js";
-import { DEADLINE_MS } from "./transaction.js";
+import { DEADLINE_MS, isOutage } from "./transaction.js";
 
 /** A poll skips a context that the broker's reader has locked for a moment, so the first waits are short (W19). */
 const FIRST_WAIT_MS = 10;
@@ -145,7 +145,7 @@ export class Workers {
 
   async #afterFailedPoll(error: unknown): Promise<void> {
     this.#setHadResult(false);
-    const sqlstate = sqlstateOf(error);
+    const sqlstate = isOutage(error) ? undefined : sqlstateOf(error); // a refused login has 42501 too
     if (sqlstate === "3F000" || sqlstate === "42883") {
       throw new Error(`the inbox is not installed, or is too old: ${error}`, { cause: error });
     }

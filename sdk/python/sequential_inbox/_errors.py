@@ -10,6 +10,7 @@ from ._values import readable
 READ_ONLY = "25006"
 DISK_FULL = "53100"
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
+REFUSED_LOGIN = "The server has refused the connection."  # a note, because its SQLSTATE can be that of a statement
 LOST_CLASSES = {(driver, name) for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
 LOST_CLASSES.add(("sqlalchemy.exc", "TimeoutError"))  # from its pool
 
@@ -45,6 +46,8 @@ def is_outage(error: BaseException) -> bool:
 
 def is_lost(error: BaseException) -> bool:
     """Returns whether the connection is gone, or none could be had."""
+    if any(REFUSED_LOGIN in getattr(it, "__notes__", ()) for it in causes(error)):
+        return True
     if state := sqlstate(error):
         return state.startswith(LOST)
     if getattr(error, "connection_invalidated", False):  # by SQLAlchemy

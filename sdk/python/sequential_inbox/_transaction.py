@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 from ._deadline import Deadline
 from ._drivers.base import Driver
-from ._errors import READ_ONLY, add_reason, sqlstate
+from ._errors import READ_ONLY, REFUSED_LOGIN, add_reason, sqlstate
 from ._message import Message
 from ._policy import Handler, Isolation, Policy
 from ._styles import Style, Tasks
@@ -82,7 +82,9 @@ class Transactions(Policy[Handler], ABC):
                 is_commit_shared = not is_local
                 is_patient = is_commit_shared and self._awaits_standby
                 deadline.expect_commit(transaction.driver, math.inf if is_patient else deadline.commit_seconds)
-        except Exception:
+        except Exception as error:
+            if not deadline.has_connected and sqlstate(error):
+                error.add_note(REFUSED_LOGIN)
             if is_commit_shared and deadline.has_passed:
                 self._awaits_standby = True
             if failure is None:

@@ -163,7 +163,7 @@ class Workers:
         except Exception as error:
             if sqlstate(error) in NOT_INSTALLED:
                 raise RuntimeError(f"the inbox is not installed in the schema {self.consumer.schema!r}") from error
-            if sqlstate(error) == NOT_ALLOWED:
+            if sqlstate(error) == NOT_ALLOWED and not is_outage(error):  # a refused login has it too
                 raise RuntimeError(f"the role may not poll the inbox in the schema {self.consumer.schema!r}") from error
             log.warning("%s: cannot poll: %r", self.consumer.name, error)
             return None

@@ -83,6 +83,7 @@ final class Database {
 
     /** For the error of a poll (W25). */
     void throwIfCannotPoll(RuntimeException error) {
+        if (Errors.isOutage(error)) return; // a refused login has 42501 too
         if (Errors.hasSqlstate(error, "42501")) {
             throw new IllegalStateException("the role may not poll the inbox: call inbox_grant(role, 'consumer')", error);
         }
