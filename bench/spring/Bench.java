@@ -24,17 +24,20 @@ import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.kafka.annotation.KafkaListener;
+import org.springframework.kafka.config.KafkaListenerEndpointRegistry;
 import org.springframework.kafka.core.KafkaAdmin;
 import org.springframework.kafka.core.KafkaTemplate;
+import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.transaction.support.TransactionTemplate;
 import sequentialinbox.Inbox;
 
 /**
- * The producer and the listeners of ../src/kafka.rs. Each line of its input is "TOPIC COUNT RATE PRODUCTS", where a
- * rate of 0 means a backlog. It answers with the messages a second and the p95 of the latency in milliseconds.
+ * The producer and the listeners of ../src/kafka.rs. Each line of its input is "TOPIC THREADS COUNT RATE PRODUCTS",
+ * where a rate of 0 means a backlog. It answers with the messages a second and the p95 of the latency in milliseconds.
  */
 @EnableAutoConfiguration
 class Bench {
+    private static final int PARTITIONS = 12;
     private static final int KEYS = 5000;
     private static final int BATCH_SIZE = 50;
     private static final int PAYLOAD_BYTES = 200;
@@ -68,15 +71,32 @@ class Bench {
                 var words = line.split(" ");
                 var bench = beans.getBean(Bench.class);
                 var numbers = Arrays.stream(words).skip(1).mapToInt(Integer::parseInt).toArray();
-                answers.println(bench.measure(words[0], numbers[0], numbers[1], numbers[2]));
+                setThreads(beans.getBean(KafkaListenerEndpointRegistry.class), words[0], numbers[0]);
+                answers.println(bench.measure(words[0], numbers[1], numbers[2], numbers[3]));
             }
         }
     }
 
     @Bean
     static KafkaAdmin.NewTopics topics() {
-        var topics = Stream.of("hand", "hand-batches", "single", "batches").map(it -> new NewTopic(it, 12, (short) 1));
+        var topics = Stream.of("hand", "hand-batches", "single", "batches")
+            .map(it -> new NewTopic(it, PARTITIONS, (short) 1));
         return new KafkaAdmin.NewTopics(topics.toArray(NewTopic[]::new));
+    }
+
+    /** Returns when each thread of the topic's listener has its share of the partitions. */
+    private static void setThreads(KafkaListenerEndpointRegistry listeners, String topic, int threads)
+            throws InterruptedException {
+        var listener = (ConcurrentMessageListenerContainer<?, ?>) listeners.getListenerContainer(topic);
+        if (listener.getConcurrency() != threads) {
+            listener.stop();
+            listener.setConcurrency(threads);
+            listener.start();
+        }
+        while (listener.getContainers().stream().map(it -> it.getAssignedPartitions())
+                .filter(it -> it != null && it.size() == PARTITIONS / threads).count() < threads) {
+            Thread.sleep(20);
+        }
     }
 
     private String measure(String topic, int count, int rate, int products) throws InterruptedException {
@@ -118,7 +138,7 @@ class Bench {
         return new String(record.headers().lastHeader("id").value(), UTF_8);
     }
 
-    @KafkaListener(topics = "hand", groupId = "hand", containerFactory = "inboxListeners")
+    @KafkaListener(id = "hand", topics = "hand", containerFactory = "inboxListeners")
     void byHand(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
         time(List.of(record), () -> transactions.executeWithoutResult(status -> {
             var claim = "INSERT INTO seen (consumer, id) VALUES ('hand', ?) ON CONFLICT DO NOTHING";
@@ -126,7 +146,7 @@ class Bench {
         }));
     }
 
-    @KafkaListener(topics = "hand-batches", groupId = "hand-batches", containerFactory = "inboxBatchListeners")
+    @KafkaListener(id = "hand-batches", topics = "hand-batches", containerFactory = "inboxBatchListeners")
     void byHandInBatches(List<ConsumerRecord<byte[], byte[]>> records) throws InterruptedException {
         time(records, () -> {
             for (int start = 0; start < records.size(); start += BATCH_SIZE) {
@@ -148,12 +168,12 @@ class Bench {
         }
     }
 
-    @KafkaListener(topics = "single", groupId = "single", containerFactory = "inboxListeners")
+    @KafkaListener(id = "single", topics = "single", containerFactory = "inboxListeners")
     void single(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
         time(List.of(record), () -> single.process(Inbox.Message.ordered(record)));
     }
 
-    @KafkaListener(topics = "batches", groupId = "batches", containerFactory = "inboxBatchListeners")
+    @KafkaListener(id = "batches", topics = "batches", containerFactory = "inboxBatchListeners")
     void batches(List<ConsumerRecord<byte[], byte[]>> records) throws InterruptedException {
         time(records, () -> batches.processBatch(records.stream().map(Inbox.Message::ordered).toList()));
     }

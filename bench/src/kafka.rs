@@ -11,8 +11,9 @@ use anyhow::Context;
 use throwaway_broker::kafka::{Boot, Kafka};
 
 use crate::{
-    compare::{median_ratio, quantile, turns},
-    server::Server,
+    compare::quantile,
+    link::Link,
+    server::{Server, Session},
     workload::{self, EXTENSION, INBOX_SQL},
 };
 
@@ -23,6 +24,8 @@ const SIDES: [(&str, &str); 4] = [
     ("single", "`process`"),
     ("batches", "`processBatch`"),
 ];
+/// Each side runs with each of these numbers of listener threads, and is shown at its best.
+const THREADS: [usize; 3] = [2, 4, 12];
 /// How many rows the handlers update: all, or few popular ones, for which batches wait on each other.
 const PRODUCTS: usize = 100_000;
 const POPULAR: usize = 500;
@@ -46,22 +49,54 @@ const SETTINGS: [&str; 9] = [
     "--spring.data.jpa.repositories.enabled=false",
     "--spring.flyway.enabled=false",
     "--spring.datasource.hikari.maximum-pool-size=16",
-    "--spring.kafka.listener.concurrency=12",
+    // A listener thread learns of a rebalance with its next heartbeat.
+    "--spring.kafka.consumer.heartbeat-interval=300ms",
     "--spring.kafka.producer.key-serializer=org.apache.kafka.common.serialization.ByteArraySerializer",
     "--spring.kafka.producer.value-serializer=org.apache.kafka.common.serialization.ByteArraySerializer",
 ];
 
+/// What the producer sends in one round.
+#[derive(Clone, Copy)]
+struct Load {
+    count: usize,
+    /// Messages a second, or 0 for a backlog.
+    rate: usize,
+    products: usize,
+}
+
+/// The medians of one side with one number of threads.
+#[derive(Clone, Copy)]
+struct Figures {
+    threads: usize,
+    rate: f64,
+    p95: f64,
+}
+
+/// A service with a broker and a database of its own.
 struct Service {
     process: Child,
+    session: Session,
     sent: usize,
+    is_quick: bool,
+    _broker: Kafka,
 }
 
 impl Service {
-    fn start(server: &Server, database: &str, broker: &Kafka) -> anyhow::Result<Self> {
-        let url = format!(
-            "jdbc:postgresql://127.0.0.1:{}/{database}?user=postgres",
-            server.cluster.port()
-        );
+    /// It connects to `port`, which leads to the server.
+    fn start(
+        server: &Server,
+        port: u16,
+        database: &str,
+        installation: &str,
+    ) -> anyhow::Result<Self> {
+        server.cluster.createdb(database)?;
+        let mut session = server.connect_to(database)?;
+        session.execute("CREATE SCHEMA inbox; SET search_path = inbox")?;
+        session.execute(installation)?;
+        session.execute("RESET search_path")?;
+        session.execute(SET_UP)?;
+        let broker = Kafka::start(&JVM)?;
+        let url = format!("jdbc:postgresql://127.0.0.1:{port}/{database}?user=postgres");
         let process = Boot::Four
             .command(&JVM, "bench.Bench")?
             .args(SETTINGS)
@@ -73,21 +108,27 @@ impl Service {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        Ok(Self { process, sent: 0 })
+        Ok(Self {
+            process,
+            session,
+            sent: 0,
+            is_quick: server.is_quick,
+            _broker: broker,
+        })
     }
 
-    /// Returns the messages a second, and the p95 in milliseconds. A rate of 0 means a backlog.
-    fn measure(
-        &mut self,
-        topic: &str,
-        count: usize,
-        rate: usize,
-        products: usize,
-    ) -> anyhow::Result<(f64, f64)> {
+    /// Returns the messages a second, and the p95 in milliseconds.
+    fn round(&mut self, topic: &str, threads: usize, load: Load) -> anyhow::Result<(f64, f64)> {
+        let Load {
+            count,
+            rate,
+            products,
+        } = load;
+        let count = if self.is_quick { 100 } else { count };
         let Child { stdin, stdout, .. } = &mut self.process;
         writeln!(
             stdin.as_mut().context("no input")?,
-            "{topic} {count} {rate} {products}"
+            "{topic} {threads} {count} {rate} {products}"
         )?;
         let mut answer = String::new();
         BufReader::new(stdout.as_mut().context("no output")?).read_line(&mut answer)?;
@@ -97,6 +138,39 @@ impl Service {
             .context("the service has failed")?;
         self.sent += count;
         Ok((rate.parse()?, p95.parse()?))
+    }
+
+    /// The JIT compilers need tens of thousands of messages, and the batches must grow.
+    fn warm_up(&mut self) -> anyhow::Result<()> {
+        for (topic, _) in SIDES {
+            self.round(topic, THREADS[1], backlog(topic, 3, PRODUCTS))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the figures of each side. The sides take turns, because the machine's speed varies.
+    fn measure(&mut self, load: impl Fn(&str) -> Load) -> anyhow::Result<[Vec<Figures>; 4]> {
+        let (rounds, choices) = if self.is_quick {
+            (1, &THREADS[..2])
+        } else {
+            (3, &THREADS[..])
+        };
+        let mut sides: [Vec<Figures>; 4] = Default::default();
+        for &threads in choices {
+            let mut results: [Vec<(f64, f64)>; 4] = Default::default();
+            for _ in 0..rounds {
+                for ((topic, _), results) in SIDES.iter().zip(&mut results) {
+                    results.push(self.round(topic, threads, load(topic))?);
+                }
+            }
+            for (side, results) in sides.iter_mut().zip(results) {
+                let (mut rates, mut latencies): (Vec<_>, Vec<_>) = results.into_iter().unzip();
+                let (rate, p95) = (quantile(&mut rates, 0.5), quantile(&mut latencies, 0.5));
+                side.push(Figures { threads, rate, p95 });
+            }
+        }
+        workload::verify(&mut self.session, self.sent)?;
+        Ok(sides)
     }
 }
 
@@ -108,73 +182,97 @@ impl Drop for Service {
     }
 }
 
-pub(crate) fn spring_service(server: &Server) -> anyhow::Result<String> {
-    let mut table = format!(
-        "\n| edition | | backlog, messages/s | ratio | ratio with {POPULAR} popular rows | p95 at {RATE} messages/s |\n|---|---|--:|--:|--:|--:|\n"
-    );
-    table += &rows(server, "kafka_file", "`inbox.sql`", INBOX_SQL)?;
-    table += &rows(server, "kafka_extension", "extension", EXTENSION)?;
-    Ok(table)
+/// Returns a backlog that takes this side roughly so many seconds.
+fn backlog(topic: &str, seconds: usize, products: usize) -> Load {
+    let rate = if topic.ends_with("batches") {
+        8000
+    } else {
+        2500
+    };
+    Load {
+        count: seconds * rate,
+        rate: 0,
+        products,
+    }
 }
 
-/// Measures one edition with a broker and a service of its own, so it also has its own baseline.
-fn rows(
+fn fastest(side: &[Figures]) -> anyhow::Result<&Figures> {
+    side.iter()
+        .max_by(|a, b| a.rate.total_cmp(&b.rate))
+        .context("nothing was measured")
+}
+
+/// Shows a side's best rate with its threads, and the ratio to the best of the first side.
+fn rate_cells(sides: &[Vec<Figures>], side: usize) -> anyhow::Result<String> {
+    let Figures { threads, rate, .. } = fastest(&sides[side])?;
+    let ratio = rate / fastest(&sides[0])?.rate;
+    Ok(format!("{rate:.0} ({threads}) | {ratio:.2}"))
+}
+
+/// If a side falls behind, its latency only shows how long the round was.
+fn latency_cell(side: &[Figures]) -> String {
+    let steady = side.iter().filter(|it| it.rate >= 0.9 * RATE as f64);
+    match steady.min_by(|a, b| a.p95.total_cmp(&b.p95)) {
+        Some(Figures { threads, p95, .. }) => format!("{p95:.0} ms ({threads})"),
+        None => "cannot hold that rate".to_owned(),
+    }
+}
+
+pub(crate) fn spring_service(server: &Server) -> anyhow::Result<String> {
+    let mut tables = format!(
+        "\n| edition | | backlog, messages/s | ratio | with {POPULAR} popular rows | ratio | p95 at {RATE} messages/s |\n|---|---|--:|--:|--:|--:|--:|\n"
+    );
+    tables += &local_rows(server, "kafka_file", "`inbox.sql`", INBOX_SQL)?;
+    tables += &local_rows(server, "kafka_extension", "extension", EXTENSION)?;
+    tables += "\n| `inbox.sql`, 1 ms away | backlog, messages/s | ratio |\n|---|--:|--:|\n";
+    tables += &distant_rows(server)?;
+    Ok(tables)
+}
+
+fn local_rows(
     server: &Server,
     database: &str,
     edition: &str,
     installation: &str,
 ) -> anyhow::Result<String> {
-    server.cluster.createdb(database)?;
-    let mut session = server.connect_to(database)?;
-    session.execute("CREATE SCHEMA inbox; SET search_path = inbox")?;
-    session.execute(installation)?;
-    session.execute("RESET search_path")?;
-    session.execute(SET_UP)?;
-    let broker = Kafka::start(&JVM)?;
-    let mut service = Service::start(server, database, &broker)?;
-
-    let (rounds, backlog, steady) = if server.is_quick {
-        (1, 200, 200)
-    } else {
-        (3, 12_000, 5 * RATE)
-    };
-    // The JIT compilers need more than the one round that `turns` leaves out.
-    for (topic, _) in SIDES {
-        service.measure(topic, backlog, 0, PRODUCTS)?;
-    }
-    let mut measure = |count, rate, products| {
-        turns(rounds, SIDES.len(), |side| {
-            service.measure(SIDES[side].0, count, rate, products)
-        })
-    };
-    let rates = column(&measure(backlog, 0, PRODUCTS)?, |it| it.0);
-    let steady = measure(steady, RATE, PRODUCTS)?;
+    let mut service = Service::start(server, server.cluster.port(), database, installation)?;
+    service.warm_up()?;
+    let rates = service.measure(|topic| backlog(topic, 1, PRODUCTS))?;
+    let steady = service.measure(|_| Load {
+        count: 2 * RATE,
+        rate: RATE,
+        products: PRODUCTS,
+    })?;
     // It is the last, because it shrinks the batches.
-    let popular = column(&measure(backlog / 3, 0, POPULAR)?, |it| it.0);
-    workload::verify(&mut session, service.sent)?;
+    let popular = service.measure(|topic| backlog(topic, 1, POPULAR))?;
 
-    let (held_rates, latencies) = (column(&steady, |it| it.0), column(&steady, |it| it.1));
-    let median = |figures: &[f64]| quantile(&mut figures.to_vec(), 0.5);
-    let mut table = String::new();
+    let mut rows = String::new();
     for (side, (_, label)) in SIDES.iter().enumerate() {
-        let rate = median(&rates[side]);
-        let [ratio, popular] = [&rates, &popular].map(|it| median_ratio(&it[side], &it[0]));
-        // A latency would then only show how long the round was.
-        let p95 = if rate < RATE as f64 || median(&held_rates[side]) < 0.9 * RATE as f64 {
-            "cannot hold that rate".to_owned()
-        } else {
-            format!("{:.0} ms", median(&latencies[side]))
-        };
-        writeln!(
-            table,
-            "| {edition} | {label} | {rate:.0} | {ratio:.2} | {popular:.2} | {p95} |"
-        )?;
+        let (rate, popular) = (rate_cells(&rates, side)?, rate_cells(&popular, side)?);
+        let p95 = latency_cell(&steady[side]);
+        writeln!(rows, "| {edition} | {label} | {rate} | {popular} | {p95} |")?;
     }
-    Ok(table)
+    Ok(rows)
 }
 
-/// Selects one figure of each round of each side.
-fn column(sides: &[Vec<(f64, f64)>], figure: fn(&(f64, f64)) -> f64) -> Vec<Vec<f64>> {
-    let select = |rounds: &Vec<_>| rounds.iter().map(figure).collect();
-    sides.iter().map(select).collect()
+/// Threads now mostly wait for the network, so more of them help.
+fn distant_rows(server: &Server) -> anyhow::Result<String> {
+    let link = Link::to(server.cluster.port())?;
+    let mut service = Service::start(server, link.port, "kafka_distant", INBOX_SQL)?;
+    let load = |topic: &str| {
+        let load = backlog(topic, 1, PRODUCTS);
+        Load {
+            count: load.count / 2,
+            ..load
+        }
+    };
+    for (topic, _) in SIDES.repeat(4) {
+        service.round(topic, THREADS[2], load(topic))?;
+    }
+    let rates = service.measure(load)?;
+    let mut rows = String::new();
+    for (side, (_, label)) in SIDES.iter().enumerate() {
+        writeln!(rows, "| {label} | {} |", rate_cells(&rates, side)?)?;
+    }
+    Ok(rows)
 }

@@ -14,7 +14,7 @@ use std::{
 
 const DELAY: Duration = Duration::from_millis(1);
 
-/// The proxy of one connection. It ends with the connection.
+/// It accepts connections until the program ends.
 pub(crate) struct Link {
     pub(crate) port: u16,
     round_trips: Arc<AtomicU64>,
@@ -22,12 +22,16 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn to(server_port: u16) -> io::Result<Self> {
-        let server = TcpStream::connect(("127.0.0.1", server_port))?;
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let port = listener.local_addr()?.port();
         let round_trips = Arc::default();
         let counter = Arc::clone(&round_trips);
-        thread::spawn(move || relay(&listener.accept()?.0, &server, &counter));
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let counter = Arc::clone(&counter);
+                thread::spawn(move || relay(&client, server_port, &counter));
+            }
+        });
         Ok(Self { port, round_trips })
     }
 
@@ -37,7 +41,8 @@ impl Link {
     }
 }
 
-fn relay(client: &TcpStream, mut server: &TcpStream, round_trips: &AtomicU64) -> io::Result<()> {
+fn relay(client: &TcpStream, server_port: u16, round_trips: &AtomicU64) -> io::Result<()> {
+    let mut server = &TcpStream::connect(("127.0.0.1", server_port))?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let is_answered = &AtomicBool::new(true);
