@@ -36,6 +36,17 @@ pub struct Addresses {
 /// The group notices a dead member after the shortest time that a broker allows.
 const HASTY: [&str; 2] = ["session.timeout.ms=6000", "heartbeat.interval.ms=300"];
 
+const CONCURRENCY: &str = "spring.kafka.listener.concurrency=";
+
+/// Returns the number that the Spring example sets.
+fn listener_threads() -> usize {
+    let properties = include_str!("../../../spring/src/main/resources/application.properties");
+    let threads = properties
+        .lines()
+        .find_map(|it| it.strip_prefix(CONCURRENCY));
+    threads.unwrap().parse().unwrap()
+}
+
 /// The interpreter that has the Python package.
 static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     let mut script = Command::new("../../scripts/sdk/python.sh");
@@ -57,7 +68,7 @@ impl Example {
     pub fn members(self) -> usize {
         match self {
             Self::Rust | Self::Python | Self::Node => 1,
-            Self::Spring | Self::Mixed(..) => 3,
+            Self::Spring | Self::Mixed(..) => listener_threads(),
         }
     }
 
@@ -71,7 +82,7 @@ impl Example {
             // Hibernate would not survive the loss of its session while it starts.
             .arg("--spring.jpa.database-platform=org.hibernate.dialect.PostgreSQLDialect")
             .arg("--spring.jpa.properties.hibernate.boot.allow_jdbc_metadata_access=false")
-            .arg("--spring.kafka.listener.concurrency=3")
+            .arg(format!("--{CONCURRENCY}{}", listener_threads()))
             .args(arguments);
         command
     }
