@@ -28,28 +28,26 @@ pub fn polls_again_soon_after_an_empty_poll(example: Example, edition: Edition) 
     let is_soon = (0..ROUNDS).any(|round| {
         let messages = steps(CONSUMER, &format!("busy-{round}"));
         work::hang(run, &messages[..1]);
-        store(run, &messages[..2], 0);
+        store(run, &messages[..1], 0);
         until_waiting(run, HANDLERS, 1);
+        // Stored earlier, they would be in the run of the first one, and need no poll.
+        store(run, &messages[1..], 0);
 
-        let (mut reader, last) = (run.database.observer(), messages[2].clone());
+        let mut reader = run.database.observer();
         let pid: i32 = reader
             .query_one("SELECT pg_backend_pid()", &[])
             .unwrap()
             .get(0);
-        let reader = thread::spawn(move || {
-            let mut reader = reader.transaction().unwrap();
-            let take =
-                "SELECT inbox.inbox_take($1, $2::text, $3::text, $4, type => $5), pg_sleep(0.1)";
-            let (id, context, payload) = (&last.id, &last.context, &last.payload);
-            reader
-                .execute(take, &[&CONSUMER, id, context, payload, &last.kind])
-                .unwrap();
-            reader.commit().unwrap();
-        });
+        // A real take would get its message if the workers were faster, and have to handle it.
+        let hold = format!(
+            "SELECT FROM inbox.sequence_instance WHERE context_id = 'busy-{round}' FOR NO KEY UPDATE;
+             SELECT pg_sleep(0.1)"
+        );
+        let reader = thread::spawn(move || reader.batch_execute(&hold));
         run.database.wait_until_blocked(pid, || false);
         run.execute("CREATE TEMP TABLE released AS SELECT clock_timestamp() AS at");
         work::unlock(run, HANDLERS);
-        reader.join().unwrap();
+        reader.join().unwrap().unwrap();
 
         until(run, "SELECT count(*) = 3 FROM effect");
         let is_soon = run.value("SELECT max(began_at - at) < '0.8 s' FROM effect, released");
