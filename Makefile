@@ -109,7 +109,7 @@ docs: ## build the documentation as a book
 check-monitoring: private-install ## test alerts, dashboard and exporters
 	@scripts/check/monitoring.sh
 
-check-pg-cron: private-install ## run the housekeeping job of docs/retention.md
+check-pg-cron: private-install ## run the housekeeping job of docs/production.md
 	@scripts/check/pg-cron.sh
 
 check-citus: ## test with Citus (CITUS_PG_CONFIG=path of its pg_config)

@@ -2,7 +2,7 @@
 --
 -- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
 -- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
--- docs/installation.md explains the rest.
+-- docs/administration.md explains the rest.
 DO $install$
 DECLARE
     target       text := quote_ident(
@@ -1613,7 +1613,7 @@ BEGIN
             WHEN feature_not_supported OR internal_error THEN
                 RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
                     DETAIL = format('Removing them failed: %s.', SQLERRM),
-                    HINT = 'docs/security.md says how to remove them.';
+                    HINT = 'docs/administration.md#payloads says how to remove them.';
         END;
     END LOOP;
 END $$;
@@ -1734,7 +1734,7 @@ BEGIN
         WHERE coalesce(age(coalesce(s.xmin, r.backend_xmin)) >= age(writer),
             written_at > clock_timestamp() - interval '1 minute'));
 END $$;
--- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
+-- Packed claims. sql/ring.md explains how claims are packed, and packing.sql does it.
 --
 -- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is.
 -- Runs never change. That has two consequences:
@@ -1967,7 +1967,7 @@ END $$;
 -- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
 -- claims as for a billion. The lock of inbox_claim_ring is the gate: a claim holds it in ROW SHARE mode until its
 -- transaction ends, and a rotation holds it in EXCLUSIVE mode. So all claims in a sealed table are committed.
--- docs/ring.md explains the protocol.
+-- sql/ring.md explains the protocol.
 --
 -- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
 
@@ -10358,7 +10358,7 @@ BEGIN
     IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
         RAISE dependent_objects_still_exist USING
             MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
-            HINT = 'Those of a stream never expire. docs/retention.md says how to retire a consumer.';
+            HINT = 'Those of a stream never expire. See docs/administration.md#retire-a-consumer.';
     END IF;
 
     PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
@@ -11933,7 +11933,7 @@ BEGIN
     IF roles IS NOT NULL THEN
         RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
             DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
-            HINT = 'If that is not intended, revoke their privileges as docs/security.md describes.';
+            HINT = 'If that is not intended, revoke their privileges: see docs/administration.md#default-privileges.';
     END IF;
 END $$;
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.

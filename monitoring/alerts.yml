@@ -77,7 +77,7 @@ groups:
           description: >-
             {{ $value }} failed messages of {{ $labels.consumer }}{{ $labels.message_type }} need an
             operator, who retries or skips them.
-          runbook_url: docs/failures.md#dead-letters
+          runbook_url: docs/operating.md#dead-letters
 
       - alert: SequentialInboxInstancesExpiring
         expr: sequential_inbox_instances_expiring > 0 unless last_over_time(sequential_inbox_paused_seconds[15m])
@@ -114,7 +114,7 @@ groups:
           description: >-
             The background worker has failed {{ $value }} times in a row. The error is in
             inbox_settings and in the server's log.
-          runbook_url: docs/retention.md#housekeeping
+          runbook_url: docs/production.md#housekeeping
 
       - alert: SequentialInboxHousekeepingNotRun
         # The alert above is for a worker that fails. Until the first run there is no timestamp, but every inbox reports
@@ -133,7 +133,7 @@ groups:
           description: >-
             Housekeeping has not run for more than 15 minutes, and reports no error. Schedule
             inbox_run_housekeeping(), or check that the background worker is enabled for this database.
-          runbook_url: docs/retention.md#housekeeping
+          runbook_url: docs/production.md#housekeeping
 
       - alert: SequentialInboxRotationOverdue
         # Before the first rotation, the time until the next one is 0.
@@ -146,7 +146,7 @@ groups:
           description: >-
             A rotation has been due for more than an hour. Either nothing does housekeeping, or a
             transaction with a claim stays open. Until then, the claim tables grow.
-          runbook_url: docs/retention.md#housekeeping
+          runbook_url: docs/production.md#housekeeping
 
       - alert: SequentialInboxOldSnapshot
         # The age is in transactions, so what is normal depends on the server. But it only grows while one snapshot is
@@ -177,7 +177,7 @@ groups:
           description: >-
             The claim tables have {{ $value | humanize1024 }}B, more than twice as much as a day ago.
             The reason can be more messages, a longer retention, or missing housekeeping.
-          runbook_url: docs/retention.md#choose-a-retention
+          runbook_url: docs/production.md#retention
 
       # Traffic. These alerts need shared_preload_libraries.
 
@@ -205,7 +205,7 @@ groups:
             Each second, {{ $value | humanize }} failed messages of
             {{ $labels.consumer }}{{ $labels.message_type }} are retried. Probably another system is
             down, and the backoff is too short.
-          runbook_url: docs/failures.md
+          runbook_url: docs/operating.md#handle-an-outage
 
       - alert: SequentialInboxManyDuplicates
         expr: >-
@@ -222,7 +222,7 @@ groups:
             More than half of the messages that {{ $labels.consumer }}{{ $labels.message_type }} gets
             are duplicates: {{ $value | humanize }} each second. Either consumers are slower than the
             broker's timeout, or somebody replays messages.
-          runbook_url: docs/connections.md#the-brokers-timeouts
+          runbook_url: docs/brokers.md#timeouts
 
       - alert: SequentialInboxNamesOverflow
         expr: sequential_inbox_claim_answers_total{answer="claimed", consumer="", message_type=""} > 0

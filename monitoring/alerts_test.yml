@@ -148,7 +148,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "2 failed messages of billing need an operator, who retries or skips them."
-              runbook_url: "docs/failures.md#dead-letters"
+              runbook_url: "docs/operating.md#dead-letters"
               summary: "billing has dead letters"
           - exp_labels:
               message_type: paid
@@ -156,7 +156,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "1 failed messages of paid need an operator, who retries or skips them."
-              runbook_url: "docs/failures.md#dead-letters"
+              runbook_url: "docs/operating.md#dead-letters"
               summary: "paid has dead letters"
 
   - interval: 1m
@@ -209,7 +209,7 @@ tests:
               severity: critical
             exp_annotations:
               description: "The background worker has failed 3 times in a row. The error is in inbox_settings and in the server's log."
-              runbook_url: "docs/retention.md#housekeeping"
+              runbook_url: "docs/production.md#housekeeping"
               summary: "Housekeeping fails"
 
   - interval: 1m
@@ -253,21 +253,21 @@ tests:
               severity: warning
             exp_annotations:
               description: "Housekeeping has not run for more than 15 minutes, and reports no error. Schedule inbox_run_housekeeping(), or check that the background worker is enabled for this database."
-              runbook_url: "docs/retention.md#housekeeping"
+              runbook_url: "docs/production.md#housekeeping"
               summary: "Housekeeping does not run"
           - exp_labels:
               instance: unscheduled
               severity: warning
             exp_annotations:
               description: "Housekeeping has not run for more than 15 minutes, and reports no error. Schedule inbox_run_housekeeping(), or check that the background worker is enabled for this database."
-              runbook_url: "docs/retention.md#housekeeping"
+              runbook_url: "docs/production.md#housekeeping"
               summary: "Housekeeping does not run"
           - exp_labels:
               instance: stopped
               severity: warning
             exp_annotations:
               description: "Housekeeping has not run for more than 15 minutes, and reports no error. Schedule inbox_run_housekeeping(), or check that the background worker is enabled for this database."
-              runbook_url: "docs/retention.md#housekeeping"
+              runbook_url: "docs/production.md#housekeeping"
               summary: "Housekeeping does not run"
 
   - interval: 1m
@@ -297,14 +297,14 @@ tests:
               severity: warning
             exp_annotations:
               description: "A rotation has been due for more than an hour. Either nothing does housekeeping, or a transaction with a claim stays open. Until then, the claim tables grow."
-              runbook_url: "docs/retention.md#housekeeping"
+              runbook_url: "docs/production.md#housekeeping"
               summary: "The claim ring is not rotated"
           - exp_labels:
               instance: late
               severity: warning
             exp_annotations:
               description: "A rotation has been due for more than an hour. Either nothing does housekeeping, or a transaction with a claim stays open. Until then, the claim tables grow."
-              runbook_url: "docs/retention.md#housekeeping"
+              runbook_url: "docs/production.md#housekeeping"
               summary: "The claim ring is not rotated"
 
   - interval: 1m
@@ -327,7 +327,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "The claim tables have 1.77GiB, more than twice as much as a day ago. The reason can be more messages, a longer retention, or missing housekeeping."
-              runbook_url: "docs/retention.md#choose-a-retention"
+              runbook_url: "docs/production.md#retention"
               summary: "The claim tables have doubled within a day"
 
   - interval: 1m
@@ -363,7 +363,7 @@ tests:
               severity: warning
             exp_annotations:
               description: "Each second, 2 failed messages of billing are retried. Probably another system is down, and the backoff is too short."
-              runbook_url: "docs/failures.md"
+              runbook_url: "docs/operating.md#handle-an-outage"
               summary: "Messages of billing fail again and again"
 
   - interval: 1m
@@ -399,14 +399,14 @@ tests:
               severity: warning
             exp_annotations:
               description: "More than half of the messages that billing gets are duplicates: 3 each second. Either consumers are slower than the broker's timeout, or somebody replays messages."
-              runbook_url: "docs/connections.md#the-brokers-timeouts"
+              runbook_url: "docs/brokers.md#timeouts"
               summary: "Most messages of billing are duplicates"
           - exp_labels:
               message_type: paid
               severity: warning
             exp_annotations:
               description: "More than half of the messages that paid gets are duplicates: 2 each second. Either consumers are slower than the broker's timeout, or somebody replays messages."
-              runbook_url: "docs/connections.md#the-brokers-timeouts"
+              runbook_url: "docs/brokers.md#timeouts"
               summary: "Most messages of paid are duplicates"
 
   - interval: 1m

@@ -139,9 +139,8 @@ check_sql() {
 
 check_docs() {
     run "SQL in the documentation" scripts/check/docs-sql.sh
-    run "README, then tutorial" scripts/check/docs-sql.sh README.md+docs/tutorial.md
     INBOX_SQL=client/inbox.sql run "SQL in the documentation, with inbox.sql" \
-        scripts/check/docs-sql.sh README.md+docs/tutorial.md docs/{sequences,failures,operating,recipes}.md
+        scripts/check/docs-sql.sh README.md docs/{how-it-works,production,operating,repairs,without-a-client,sequences,recipes}.md
     run "reference and metrics" scripts/check/docs-reference.sh
     run "links" scripts/check/docs-links.sh
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Checks the links of the documentation and the alerts: each file and heading exists, each page in docs/ is in the table of contents, and
-# the Makefile has each target that a page names. Links to other sites are not checked.
+# Checks the links of the documentation, the alerts and the error messages: each file and heading exists, each page in
+# docs/ is in the table of contents, and the Makefile has each target that a page names. Links to other sites are not
+# checked.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
@@ -40,7 +41,18 @@ done
 while read -r link; do
     check_link monitoring/alerts.yml "$link" "${link%%#*}"
 done < <(sed -n 's/.*runbook_url: //p' monitoring/alerts.yml)
+
+# Users have copies of older alerts, and servers with older error messages.
+for link in docs/{failures.md#dead-letters,retention.md#{housekeeping,choose-a-retention},connections.md#the-brokers-timeouts}; do
+    check_link "the alerts of 0.8.0" "$link" "${link%%#*}"
+done
+for link in $(grep -rh --include='*.sql' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u); do
+    check_link "a HINT in sql/" "$link" "${link%%#*}"
+done
+
 for page in docs/*.md; do
-    [ "$page" = docs/SUMMARY.md ] || grep -qF "](${page#docs/})" docs/SUMMARY.md || complain "$page is not in docs/SUMMARY.md"
+    # The last three only lead those older links to their new places.
+    case $page in docs/SUMMARY.md | docs/connections.md | docs/retention.md | docs/security.md) continue ;; esac
+    grep -qF "](${page#docs/})" docs/SUMMARY.md || complain "$page is not in docs/SUMMARY.md"
 done
 exit "$wrong"

@@ -4,9 +4,8 @@
 # can be in an HTML comment.
 #
 #     scripts/check/docs-sql.sh                    all pages
-#     scripts/check/docs-sql.sh docs/failures.md   some pages
-#     scripts/check/docs-sql.sh README.md+docs/tutorial.md      two pages in one database, one after the other
-#     INBOX_SQL=client/inbox.sql scripts/check/docs-sql.sh docs/tutorial.md     without the extension
+#     scripts/check/docs-sql.sh docs/recipes.md    some pages
+#     INBOX_SQL=client/inbox.sql scripts/check/docs-sql.sh docs/recipes.md     without the extension
 #
 # A statement can state its result behind the semicolon. Columns are separated by ` | `, rows by ` ; `.
 #
@@ -53,29 +52,26 @@ run() {
 }
 
 wrong=0
-for group in "${pages[@]}"; do
-    IFS=+ read -ra group <<<"$group"
-    grep -q '^```sql$' "${group[@]}" || continue
+for page in "${pages[@]}"; do
+    grep -q '^```sql$' "$page" || continue
     on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
     # These pages install into a schema that is not in the search_path.
-    case ${group[0]} in
-    README.md | docs/tutorial.md | docs/python.md | docs/node.md | docs/spring.md | docs/rust.md) schema=inbox ;;
+    case ${page#docs/} in
+    README.md | how-it-works.md | python.md | node.md | spring.md | rust.md | production.md | without-a-client.md) schema=inbox ;;
     *) schema=public ;;
     esac
     on_database "$database" --output=/dev/null \
         --command="SET client_min_messages = warning; CREATE SCHEMA IF NOT EXISTS $schema; SET search_path = $schema" "$install"
-    for page in "${group[@]}"; do
-        : >"$scratch/stated"
-        extract "$page" >"$scratch/script"
-        run >"$scratch/actual"
-        if diff "$scratch/stated" "$scratch/actual" >"$scratch/difference"; then
-            say "$page: $(wc -l <"$scratch/stated") results as stated"
-        else
-            say "$page is wrong: < stated, > actual, after the line number"
-            grep '^[<>]' "$scratch/difference"
-            wrong=1
-        fi
-    done
+    : >"$scratch/stated"
+    extract "$page" >"$scratch/script"
+    run >"$scratch/actual"
+    if diff "$scratch/stated" "$scratch/actual" >"$scratch/difference"; then
+        say "$page: $(wc -l <"$scratch/stated") results as stated"
+    else
+        say "$page is wrong: < stated, > actual, after the line number"
+        grep '^[<>]' "$scratch/difference"
+        wrong=1
+    fi
     on_database postgres --command="DROP DATABASE $database WITH (FORCE)"
 done
 exit "$wrong"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Schedules the job in docs/retention.md (the ```sql pg_cron blocks) on a new server with pg_cron, and waits until it has
+# Schedules the job in docs/production.md (the ```sql pg_cron blocks) on a new server with pg_cron, and waits until it has
 # run. Debian has pg_cron for its own Postgres only.
 
 # shellcheck source=scripts/lib/common.sh
@@ -19,7 +19,7 @@ PATH=$pg_bindir:$PATH
 psql=(psql --no-psqlrc --quiet --set=ON_ERROR_STOP=1 --dbname=postgres --tuples-only --no-align)
 
 "${psql[@]}" --command="CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox"
-awk '/^```sql pg_cron$/ { inside = 1; next } /^```/ { inside = 0 } inside' docs/retention.md |
+awk '/^```sql pg_cron$/ { inside = 1; next } /^```/ { inside = 0 } inside' docs/production.md |
     "${psql[@]}" --file=- >/dev/null
 
 # The job runs at the next full minute.
@@ -31,7 +31,7 @@ while [ "$SECONDS" -lt "$deadline" ]; do
     succeeded)
         rotations=$("${psql[@]}" --command="SELECT rotations FROM inbox.inbox_settings")
         [ "$rotations" = 1 ] || fail "the job has succeeded, but has not rotated the ring"
-        say "pg_cron: the job of docs/retention.md has run"
+        say "pg_cron: the job of docs/production.md has run"
         exit 0
         ;;
     failed)

@@ -1,4 +1,4 @@
--- Packed claims. docs/ring.md explains how claims are packed, and packing.sql does it.
+-- Packed claims. sql/ring.md explains how claims are packed, and packing.sql does it.
 --
 -- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is.
 -- Runs never change. That has two consequences:

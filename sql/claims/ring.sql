@@ -3,7 +3,7 @@
 -- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
 -- claims as for a billion. The lock of inbox_claim_ring is the gate: a claim holds it in ROW SHARE mode until its
 -- transaction ends, and a rotation holds it in EXCLUSIVE mode. So all claims in a sealed table are committed.
--- docs/ring.md explains the protocol.
+-- sql/ring.md explains the protocol.
 --
 -- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
 

@@ -2,7 +2,7 @@
 --
 -- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
 -- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
--- docs/installation.md explains the rest.
+-- docs/administration.md explains the rest.
 DO $install$
 DECLARE
     target       text := quote_ident(

@@ -1,4 +1,4 @@
-//! The structure of `sql/` that docs/internals.md describes.
+//! The structure of `sql/` that sql/internals.md describes.
 
 use std::{fs, path::Path};
 

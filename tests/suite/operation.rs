@@ -114,10 +114,10 @@ fn g4_g9_g11_g13_a_failover_loses_and_repeats_nothing() {
     });
 }
 
-/// Follows the steps in docs/replication.md.
+/// Follows the steps in docs/administration.md.
 #[test]
 fn g8_g13_logical_replication_moves_an_inbox() {
-    let page = include_str!("../../docs/replication.md");
+    let page = include_str!("../../docs/administration.md");
     let statements = |beginning: &str| -> String {
         let blocks = page
             .split("```sql\n")
@@ -336,10 +336,10 @@ fn g1_it_works_in_a_database_with_another_encoding() {
     }
 }
 
-/// Follows docs/upgrading.md.
+/// Follows docs/administration.md.
 #[test]
 fn g13_the_schema_can_be_renamed() {
-    let page = include_str!("../../docs/upgrading.md");
+    let page = include_str!("../../docs/administration.md");
     let rename = page
         .split("```text\n")
         .find(|block| block.starts_with("ALTER SCHEMA"))

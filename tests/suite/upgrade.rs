@@ -173,7 +173,7 @@ fn inbox_sql_needs_no_superuser() {
     ));
 }
 
-/// The newer file changes a table in the way that docs/internals.md describes.
+/// The newer file changes a table in the way that sql/internals.md describes.
 #[test]
 fn g13_a_newer_inbox_sql_keeps_every_message() {
     let version = env!("CARGO_PKG_VERSION");

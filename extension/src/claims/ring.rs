@@ -1,4 +1,4 @@
-//! The ring of tables with the claims of plain consumers and streams, at READ COMMITTED. `docs/ring.md` explains the protocol, and
+//! The ring of tables with the claims of plain consumers and streams, at READ COMMITTED. `sql/ring.md` explains the protocol, and
 //! `sql/claims/ring.sql` has the same steps in SQL.
 
 use std::cell::{Cell, OnceCell};

@@ -1,6 +1,6 @@
 """Consumers for sequential_inbox, a transactional inbox for PostgreSQL.
 
-The rules of docs/clients.md, such as W1, are coroutines, and _styles.py runs them with threads or with asyncio. A consumer
+The rules of the conformance suite, such as W1, are coroutines, and _styles.py runs them with threads or with asyncio. A consumer
 derives from one class for each job: Policy, Transactions, Inbox, HandlerRunner and Processor.
 _batches.py and _workers.py use it. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
 """

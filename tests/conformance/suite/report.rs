@@ -5,7 +5,7 @@ use std::{
     sync::Mutex,
 };
 
-pub const MANUAL: &str = include_str!("../../../docs/clients.md");
+pub const MANUAL: &str = include_str!("../clients.md");
 
 #[derive(Default)]
 pub struct Report {
@@ -44,7 +44,7 @@ impl Report {
         let list: Vec<_> = failures.into_iter().map(|(_, text)| text).collect();
         assert!(
             list.is_empty(),
-            "failed cases: {}. The rules are in docs/clients.md, and the driver's log is above.\n\n{}\n",
+            "failed cases: {}. The rules are in tests/conformance/clients.md, and the driver's log is above.\n\n{}\n",
             list.len(),
             list.join("\n\n")
         );

@@ -1,4 +1,4 @@
-//! The cases for each rule of docs/clients.md, and the clients to which they apply.
+//! The cases for each rule of tests/conformance/clients.md, and the clients to which they apply.
 
 use std::{
     collections::BTreeSet,

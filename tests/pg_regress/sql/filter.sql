@@ -1,4 +1,4 @@
--- The filter of sealed claims (G1). docs/ring.md explains it. Only the extension has one, in _inbox_filter.
+-- The filter of sealed claims (G1). sql/ring.md explains it. Only the extension has one, in _inbox_filter.
 \a \t
 CREATE FUNCTION scans_of_sealed_claims() RETURNS bigint LANGUAGE sql RETURN (
     SELECT sum(pg_stat_get_xact_numscans(format('inbox_claim_%s_pkey', (generation + age) % 3)::regclass))

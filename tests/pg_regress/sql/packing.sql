@@ -1,4 +1,4 @@
--- Packed claims (G1, G8, G9). docs/ring.md explains them. The table of new claims counts as full with the first claim.
+-- Packed claims (G1, G8, G9). sql/ring.md explains them. The table of new claims counts as full with the first claim.
 \a \t
 UPDATE inbox_setting SET value = '0' WHERE name = 'claim_table_size';
 CREATE PROCEDURE pack(rotations integer) LANGUAGE plpgsql AS $$

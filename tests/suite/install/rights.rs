@@ -217,7 +217,7 @@ fn g14_an_upgrade_names_all_roles_with_default_privileges() {
         warnings(
             &database,
             recipe(
-                include_str!("../../../docs/security.md"),
+                include_str!("../../../docs/administration.md"),
                 "SELECT format('REVOKE",
             ),
         );

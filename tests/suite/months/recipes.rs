@@ -21,7 +21,7 @@ const KINDS: [(&str, &str); 5] = [
 ];
 
 fn recipe(heading: &str) -> String {
-    let pages = manual("lower-level.md") + &manual("retention.md");
+    let pages = manual("recipes.md") + &manual("administration.md");
     recipes(&pages, heading).next().unwrap().to_owned()
 }
 

@@ -13,8 +13,8 @@ fn expect_holders(monitors: &mut [Session], holders: &[&str]) {
     monitors[0].run(&"BEGIN; SELECT pg_current_xact_id(); COMMIT;".repeat(100));
     let old = "SELECT labels ->> 'holder' FROM inbox_metrics()
         WHERE name = 'sequential_inbox_snapshot_age_transactions' AND value >= 100";
-    let page = manual("operating.md");
-    let find = recipes(&page, "## Polls get slower").next().unwrap();
+    let page = manual("repairs.md");
+    let find = recipes(&page, "## Find an old snapshot").next().unwrap();
     for monitor in monitors {
         wait_for(&format!("the holders {holders:?}"), || {
             (monitor.rows(old) == holders).then_some(())

@@ -109,7 +109,7 @@ fn g13_a_subscriber_does_no_housekeeping_until_the_switchover() {
     for database in [&old, &new] {
         database.execute("CREATE EXTENSION sequential_inbox");
     }
-    let page = include_str!("../../../docs/replication.md");
+    let page = include_str!("../../../docs/administration.md");
     let publication = page
         .split("```sql\n")
         .find(|block| block.starts_with("CREATE PUBLICATION"));

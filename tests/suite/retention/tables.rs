@@ -183,7 +183,7 @@ fn inbox_check_finds_a_row_that_is_also_packed_without_a_lookup_for_each_row() {
 
 #[test]
 fn g12_the_recipe_for_renaming_a_consumer_refuses_to_miss_packed_claims() {
-    let page = include_str!("../../../docs/lower-level.md");
+    let page = include_str!("../../../docs/recipes.md");
     let (_, section) = page.split_once("## Rename a consumer").unwrap();
     let recipe = section
         .split("```")
