@@ -13,6 +13,7 @@ use crate::{
     log::Entry,
     pause,
     queries::{CONTEXT, GAPS, QUEUE, SUCCESSORS},
+    trials::{Trials, Tried},
 };
 
 /// A function for operators.
@@ -130,6 +131,7 @@ fn ids(targets: &[String]) -> Vec<i64> {
 /// the filter, or `first` for a trial with the oldest. Nothing happens if a page is only opened.
 pub(crate) async fn act(
     session: &Session,
+    trials: &Trials,
     method: Method,
     form: &[(String, String)],
     filter: &Filter,
@@ -209,8 +211,27 @@ pub(crate) async fn act(
         };
         return Err(Instead(StatusCode::OK, question));
     }
-    let entry = Entry::new(session, action.name, filter, &ids(&targets));
-    Ok(entry.end(run(session, action, targets).await))
+    let ids = ids(&targets);
+    let is_trial = target == "first" && action.name == RETRY.name;
+    let mut tried = match is_trial {
+        true => Tried::read(session, &ids).await?,
+        false => Vec::new(),
+    };
+    let entry = Entry::new(session, action.name, filter, &ids);
+    let outcomes = run(session, action, targets).await;
+    if is_trial {
+        let is_done = |id| {
+            ids.iter()
+                .zip(&outcomes)
+                .any(|it| it == (&id, &Outcome::Done))
+        };
+        tried.retain(|it| is_done(it.id));
+        trials.begin(session.now, filter, tried);
+    } else if target == "all" && !action.is_for_instance() && !outcomes.contains(&Outcome::TimedOut)
+    {
+        trials.end(filter);
+    }
+    Ok(entry.end(summary(action, outcomes)))
 }
 
 /// Names the targets of an action, and what happens next.
@@ -329,8 +350,8 @@ impl Outcome {
 }
 
 /// Changes each message in a transaction of its own, so that consumers wait only for a moment.
-/// Returns what has happened.
-async fn run(session: &Session, action: &Action, targets: Vec<String>) -> String {
+/// Returns the outcomes in the order of the targets.
+async fn run(session: &Session, action: &Action, targets: Vec<String>) -> Vec<Outcome> {
     let total = targets.len();
     let change = async |target: String| {
         let act = || session.act(action.name, action.is_for_instance(), &target);
@@ -350,8 +371,12 @@ async fn run(session: &Session, action: &Action, targets: Vec<String>) -> String
     let in_time = stream::iter(targets).take_while(|_| ready(start.elapsed() < LIMIT));
     let mut results: Vec<_> = in_time.map(change).buffered(20).collect().await;
     results.resize(total, Outcome::TimedOut);
-    results.sort_unstable();
-    let groups = results.chunk_by(|one, other| one == other);
+    results
+}
+
+fn summary(action: &Action, mut outcomes: Vec<Outcome>) -> String {
+    outcomes.sort_unstable();
+    let groups = outcomes.chunk_by(|one, other| one == other);
     let sentences = groups.map(|it| it[0].report(action, it.len()));
     sentences.collect::<Vec<_>>().join(" ")
 }

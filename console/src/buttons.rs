@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use crate::{
     actions::{Action, RETRY, TRIAL},
     layout::grouped,
+    trials::Verdict,
 };
 
 /// A button that sends its form. A screen reader also says what it is `about`.
@@ -43,6 +44,8 @@ pub(crate) struct Failed {
     pub(crate) number: i64,
     /// How many of them have crashed a process.
     pub(crate) poison: i64,
+    /// That of their newest trial.
+    pub(crate) verdict: Option<Verdict>,
 }
 
 impl Failed {
@@ -55,10 +58,16 @@ impl Failed {
     pub(crate) fn buttons_for(&self, all: &str, about: &str) -> Markup {
         let retry = |class, text: &str, target| styled(class, &RETRY, text, target, about);
         let has_trial = self.number - self.poison > TRIAL as i64;
+        // While a trial runs, and after it has failed, no retry looks inviting.
+        let (for_trial, for_all) = match self.verdict {
+            Some(Verdict::Running | Verdict::Mixed | Verdict::Failed) => ("plain", "plain"),
+            None | Some(Verdict::Outdated | Verdict::Void) if has_trial => ("safe", "plain"),
+            _ => ("plain", "safe"),
+        };
         html! {
-            @if has_trial { (retry("safe", &format!("Retry {TRIAL} first"), "first")) }
+            @if has_trial { (retry(for_trial, &format!("Retry {TRIAL} first"), "first")) }
             @if self.poison > 0 { (retry_anyway(all, "all", about)) } @else {
-                (retry(if has_trial { "plain" } else { "safe" }, &RETRY.applied_to(all), "all"))
+                (retry(for_all, &RETRY.applied_to(all), "all"))
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Why messages are stuck: a card for each error, gap or missing message, with its repair.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, ptr, time::SystemTime};
 
 use maud::{Markup, html};
-use tokio_postgres::Row;
+use tokio_postgres::{Error, Row};
 
 use crate::{
     actions::{FORCE, SKIP, SKIP_GAP},
@@ -11,7 +11,8 @@ use crate::{
     database::{Filter, Session},
     layout::{Page, age, awaited, grouped, name, plural, time},
     links::{link, list, on_overview},
-    queries::{FAILURES, GROUPED, LISTED},
+    queries::{BEGAN, FAILURES, GROUPED, LISTED},
+    trials::{Report, Results, Trials, Verdict},
 };
 
 /// After how many seconds a due message counts as not fetched.
@@ -29,6 +30,8 @@ struct Card {
     /// Whose messages these are, what waits for them, and since when.
     facts: Markup,
     repair: Markup,
+    /// How the newest trial went.
+    trial: Option<Markup>,
 }
 
 impl Card {
@@ -38,25 +41,131 @@ impl Card {
                 p.count { strong { (grouped(self.number)) } " " (self.noun) }
                 div { h3 { (self.title) } p.facts { (self.facts) } }
                 div.repair { (self.repair) }
+                @if let Some(trial) = &self.trial { (trial) }
             }
         }
     }
 }
 
-/// The messages of a consumer that have failed with the same error, or with one of its rare errors.
-fn failure(session: &Session, row: &Row) -> Card {
-    let [number, poison, errors, contexts, waiting] =
-        ["messages", "poison", "errors", "contexts", "waiting"].map(|it| row.get::<_, i64>(it));
-    let [status, kind, consumer, error] =
-        ["status", "kind", "name", "error"].map(|it| row.get::<_, String>(it));
-    let (is_dead, is_folded, is_poison) = (status == "dead", errors > 1, poison == number);
-    let filter = Filter {
+/// The cards that stay together, because they have the same cause.
+type Cause = Vec<Card>;
+
+/// Returns which messages a row of `FAILURES` has counted.
+fn filter(row: &Row) -> Filter {
+    let [status, kind, name, error] = ["status", "kind", "name", "error"].map(|it| row.get(it));
+    let is_folded = row.get::<_, i64>("errors") > 1;
+    Filter {
         status,
         kind,
-        name: consumer,
+        name,
         error: if is_folded { String::new() } else { error },
         ..Filter::default()
-    };
+    }
+}
+
+fn held_up(row: &Row) -> i64 {
+    row.get::<_, i64>("messages") + row.get::<_, i64>("waiting")
+}
+
+/// The dead letters of a consumer that have one error, and the messages that it still retries with that error.
+struct Failures<'a> {
+    /// One or two rows of `FAILURES`, the one that holds up more first.
+    rows: Vec<&'a Row>,
+    /// When the newest of them has failed.
+    last: Option<SystemTime>,
+    trial: Option<Report<'a>>,
+}
+
+impl<'a> Failures<'a> {
+    fn group(rows: &'a [Row], results: &'a Results) -> Vec<Self> {
+        let cause = |row: &Row| {
+            let Filter { name, error, .. } = filter(row);
+            (name, error)
+        };
+        let mut groups: Vec<Vec<&Row>> = Vec::new();
+        for row in rows {
+            match groups.iter_mut().find(|it| cause(it[0]) == cause(row)) {
+                Some(group) => group.push(row),
+                None => groups.push(vec![row]),
+            }
+        }
+        let with_trial = |rows: Vec<&'a Row>| {
+            let last = rows.iter().map(|row| row.get("time")).max();
+            let trial = rows
+                .iter()
+                .find_map(|row| results.about(&filter(row), last));
+            Self { rows, last, trial }
+        };
+        groups.into_iter().map(with_trial).collect()
+    }
+
+    /// Returns whether a row needs no card, because the report of a trial has all its messages. The card
+    /// that shows a report stays, and so does the warning of a poison message.
+    fn is_reported(row: &Row, all: &[Self]) -> bool {
+        let Filter {
+            status,
+            name,
+            error,
+            ..
+        } = filter(row);
+        let reports_it = |trial: &Report| {
+            let failures = trial.failures();
+            let own = failures
+                .filter(|it| it.status == status && it.consumer == name && it.error == error);
+            own.count() as i64 == row.get::<_, i64>("messages")
+        };
+        let shows_report = |it: &Self| it.trial.is_some() && ptr::eq(it.rows[0], row);
+        row.get::<_, i64>("poison") == 0
+            && !all.iter().any(shows_report)
+            && all
+                .iter()
+                .filter_map(|it| it.trial.as_ref())
+                .any(reports_it)
+    }
+
+    /// Says when the first and the last of them failed. The first is only known for one group of errors.
+    async fn period(&self, session: &Session) -> Result<Markup, Error> {
+        let (ids, error): (Vec<i64>, &str) = (self.rows[0].get("ids"), self.rows[0].get("error"));
+        let began = session.query(BEGAN, &[&ids, &error]).await?;
+        Ok(html! {
+            @if let Some(began) = began.first() {
+                @let [earliest, latest] = ["earliest", "latest"].map(|it| began.get::<_, &str>(it));
+                "First failure "
+                @if earliest == latest { time { (latest) " UTC" } " (" (time(began.get("time"))) " ago)" }
+                @else { "between " time { (earliest) } " and " time { (latest) " UTC" } }
+                " · " span.last { "last " (time(self.last)) " ago" }
+            } @else {
+                "Last " (time(self.last)) " ago"
+            }
+        })
+    }
+
+    /// The first card has the period and the trial of all.
+    async fn cards(&self, session: &Session, all: &[Self]) -> Result<Cause, Error> {
+        let verdict = self.trial.as_ref().map(Report::verdict);
+        let (reported, shown): (Vec<&Row>, Vec<&Row>) = self
+            .rows
+            .iter()
+            .partition(|row| Self::is_reported(row, all));
+        let mut cards: Cause = shown
+            .iter()
+            .map(|row| failure(session, row, verdict))
+            .collect();
+        if let Some(first) = cards.first_mut() {
+            first.held_up += reported.into_iter().map(held_up).sum::<i64>();
+            first.facts = html! { (first.facts) " " br; (self.period(session).await?) };
+            first.trial = self.trial.as_ref().map(Report::render);
+        }
+        Ok(cards)
+    }
+}
+
+/// The messages of a consumer that have failed with the same error, or with one of its rare errors.
+fn failure(session: &Session, row: &Row, verdict: Option<Verdict>) -> Card {
+    let [number, poison, errors, contexts, waiting] =
+        ["messages", "poison", "errors", "contexts", "waiting"].map(|it| row.get::<_, i64>(it));
+    let filter = filter(row);
+    let (is_dead, is_folded, is_poison) = (filter.status == "dead", errors > 1, poison == number);
     let href = match number {
         1 => format!("/messages/{}", row.get::<_, i64>("id")),
         _ => link(&filter),
@@ -70,7 +179,7 @@ fn failure(session: &Session, row: &Row) -> Card {
     Card {
         status: if is_dead { "dead" } else { "retry" },
         number,
-        held_up: number + waiting,
+        held_up: held_up(row),
         noun: match (is_dead, number) {
             (true, 1) => "dead letter",
             (true, _) => "dead letters",
@@ -82,22 +191,27 @@ fn failure(session: &Session, row: &Row) -> Card {
             @if contexts > 0 {
                 " · blocks " (plural(contexts, "context")) " with " (plural(waiting, "waiting message"))
             }
-            " · " @if number > 1 { "last " } (time(row.get("time"))) " ago"
         },
         repair: html! {
             @if is_folded {
                 a.button href=(href) { "Show the errors" }
             } @else {
                 @if is_poison { a.button.safe href=(href) { "Inspect" } }
-                @if session.may_act { (repair(row, &filter, &title)) }
+                @if session.may_act { (repair(row, &filter, &title, verdict)) }
             }
         },
+        trial: None,
     }
 }
 
 /// The buttons for the messages that have failed with one error.
-fn repair(row: &Row, filter: &Filter, about: &str) -> Markup {
+fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> Markup {
     let (number, poison) = (row.get("messages"), row.get("poison"));
+    let failed = Failed {
+        number,
+        poison,
+        verdict,
+    };
     let is_dead = filter.status == "dead";
     html! {
         form method="post" action=(on_overview(filter)) {
@@ -105,9 +219,9 @@ fn repair(row: &Row, filter: &Filter, about: &str) -> Markup {
             @if is_dead && row.get("are_rejected") {
                 (button_for_all(&FORCE, number, about))
             } @else if !is_dead && poison == 0 {
-                (Failed { number, poison }.buttons_for(&format!("{} now", grouped(number)), about))
+                (failed.buttons_for(&format!("{} now", grouped(number)), about))
             } @else {
-                (Failed { number, poison }.buttons(about))
+                (failed.buttons(about))
             }
             @if is_dead || poison == number { (button_for_all(&SKIP, number, about)) }
         }
@@ -115,7 +229,7 @@ fn repair(row: &Row, filter: &Filter, about: &str) -> Markup {
 }
 
 /// The contexts of a sequence that wait for a message that has not arrived.
-async fn absence(session: &Session, row: &Row) -> Result<Card, tokio_postgres::Error> {
+async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
     let (sequence, number): (&str, i64) = (row.get("name"), row.get("contexts"));
     let is_gap = row.get::<_, &str>("cause") == "gap";
     let ids: Vec<i64> = row.get("oldest");
@@ -158,6 +272,7 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, tokio_postgres::E
                 form method="post" action=(on_overview(&filter)) { (button_for_all(&SKIP_GAP, number, sequence)) }
             }
         },
+        trial: None,
     })
 }
 
@@ -189,19 +304,33 @@ fn unfetched(row: &Row, blocked: &[Row]) -> Card {
             " · due for " (time(row.get("ready_since")))
         },
         repair: html! { a.button href=(list(status, "", row.get("name"))) { "Show what is due" } },
+        trial: None,
     }
 }
 
 /// The cause that holds up the most messages comes first. Each kind of cause has its own limit, so that
 /// a flood of one kind cannot hide another.
-pub(crate) async fn causes(session: &Session, owners: &[Row], blocked: &[Row]) -> Page {
+pub(crate) async fn causes(
+    session: &Session,
+    trials: &Trials,
+    owners: &[Row],
+    blocked: &[Row],
+) -> Page {
     let failed = |row: &Row| ["dead", "retry", "overdue"].map(|it| row.get::<_, i64>(it));
     let by_error = owners.iter().flat_map(failed).sum::<i64>() <= GROUPED;
-    let failures = session.query(FAILURES, &[&by_error]).await?;
-    let mut cards: Vec<_> = failures.iter().map(|it| failure(session, it)).collect();
+    let results = trials.results(session).await?;
+    let (consumers, errors) = results.causes();
+    let failures = session
+        .query(FAILURES, &[&by_error, &consumers, &errors])
+        .await?;
+    let groups = Failures::group(&failures, &results);
+    let mut causes: Vec<Cause> = Vec::new();
+    for group in &groups {
+        causes.push(group.cards(session, &groups).await?);
+    }
     for row in blocked {
         if row.get::<_, &str>("cause") != "failure" {
-            cards.push(absence(session, row).await?);
+            causes.push(vec![absence(session, row).await?]);
         }
     }
     let is_late = |row: &&Row| {
@@ -209,8 +338,9 @@ pub(crate) async fn causes(session: &Session, owners: &[Row], blocked: &[Row]) -
             && !row.get::<_, bool>("is_paused")
     };
     let late = owners.iter().filter(is_late);
-    cards.extend(late.map(|row| unfetched(row, blocked)));
-    cards.sort_by_key(|it| Reverse(it.held_up));
+    causes.extend(late.map(|row| vec![unfetched(row, blocked)]));
+    causes.sort_by_key(|cards| Reverse(cards.iter().map(|it| it.held_up).sum::<i64>()));
+    let cards: Vec<_> = causes.into_iter().flatten().collect();
     let more = failures.first().map_or(0, |row| row.get("cards")) - failures.len() as i64;
     Ok(html! {
         @if cards.is_empty() { p.banner.processed { strong { "Nothing is stuck." } } } @else {

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context, anyhow};
@@ -154,6 +154,7 @@ impl Database {
             has_statistics: row.get(3),
             time: row.get(4),
             date: row.get(6),
+            now: row.get(7),
         })
     }
 
@@ -206,6 +207,8 @@ pub(crate) struct Session {
     pub(crate) time: String,
     /// The same in ISO 8601.
     pub(crate) date: String,
+    /// The same, to compare it with other times of the server.
+    pub(crate) now: SystemTime,
     /// Whether the console was started with `--show-payloads`.
     pub(crate) wants_payloads: bool,
     pub(crate) may_read_payloads: bool,

@@ -26,12 +26,13 @@ mod queries;
 mod rates;
 mod relative;
 mod table;
+mod trials;
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use axum::{
-    Router,
+    Extension, Router,
     extract::DefaultBodyLimit,
     http::header,
     middleware::{from_fn, from_fn_with_state},
@@ -46,7 +47,10 @@ use hyper_util::{
 };
 use tokio::net::TcpListener;
 
-use crate::{database::Database, options::Options, protection::protect, relative::relative_urls};
+use crate::{
+    database::Database, options::Options, protection::protect, relative::relative_urls,
+    trials::Trials,
+};
 
 /// The largest form. It has room for all messages that a page can select.
 const FORM: usize = 64 * 1024;
@@ -83,6 +87,7 @@ async fn main() -> anyhow::Result<()> {
             "/console.js",
             file("text/javascript", include_str!("console.js")),
         )
+        .layer(Extension(Trials::default()))
         .layer(DefaultBodyLimit::max(FORM))
         .layer(from_fn_with_state(
             (Arc::new(options), database.clone()),

@@ -23,6 +23,7 @@ use crate::{
     pause::banners,
     queries::{ERRORS, GROUPED},
     table::{LISTS, message_table},
+    trials::{Report, Results, Trials, Verdict, last_failure},
 };
 
 /// How much of an error the page of a message shows.
@@ -50,28 +51,34 @@ fn text(text: &str) -> Markup {
 }
 
 /// The messages of each type and error, with buttons for all of them.
-fn error_table(session: &Session, filter: &Filter, groups: &[Row]) -> Markup {
+fn error_table(session: &Session, filter: &Filter, groups: &[Row], results: &Results) -> Markup {
     let group = |row: &Row| {
         let [message_type, error] = ["message_type", "error"].map(|it| row.get(it));
-        link(&Filter {
+        Filter {
             message_type,
             error,
             ..filter.clone()
-        })
+        }
     };
     html! {
         table.groups {
             (head(&["Type", "Error"], &["Messages", "Newest", "Actions"]))
             @for row in groups {
+                @let group = group(row);
+                @let trial = results.about(&group, row.get("time"));
                 tr {
                     th scope="row" { (name(row, "message_type")) }
-                    td { a.short href=(group(row)) { (name(row, "error")) } }
+                    td {
+                        a.short href=(link(&group)) { (name(row, "error")) }
+                        @if let Some(trial) = &trial { (trial.render()) }
+                    }
                     (number("Messages", &filter.status, row.get("count"), None))
                     (cell("Newest", time(row.get("time"))))
                     td.right.actions { @if session.may_act {
-                        form method="post" action=(group(row)) {
+                        form method="post" action=(link(&group)) {
                             @let (number, poison) = (row.get("count"), row.get("poison"));
-                            (Failed { number, poison }.buttons(row.get("error")))
+                            @let verdict = trial.as_ref().map(Report::verdict);
+                            (Failed { number, poison, verdict }.buttons(row.get("error")))
                             (button_for_all(&SKIP, number, row.get("error")))
                         }
                     } }
@@ -139,12 +146,12 @@ fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
     }
 }
 
-fn bulk_actions(filter: &Filter, counts: &[Row]) -> Markup {
+fn bulk_actions(filter: &Filter, counts: &[Row], verdict: Option<Verdict>) -> Markup {
     let [number, poison] = ["count", "poison"].map(|it| sum(it, filter, counts, RETRY.statuses));
     html! {
         form.buttons method="post" action=(link(filter)) {
             "All matching messages: "
-            @if number > 0 { (Failed { number, poison }.buttons("")) }
+            @if number > 0 { (Failed { number, poison, verdict }.buttons("")) }
             @for action in [FORCE, SKIP] {
                 @let number = count(filter, counts, action.statuses);
                 @if number > 0 { (button_for_all(&action, number, "")) }
@@ -176,13 +183,14 @@ pub(crate) struct Start {
 
 pub(crate) async fn list(
     Extension(console): Extension<Console>,
+    Extension(trials): Extension<Trials>,
     method: Method,
     Query(mut filter): Query<Filter>,
     Query(Start { mut after }): Query<Start>,
     Form(form): Fields,
 ) -> Page {
     let session = console.open().await?;
-    let notice = act(&session, method, &form, &filter).await?;
+    let notice = act(&session, &trials, method, &form, &filter).await?;
     // When an action has emptied a group, the operator wants to see the remaining ones.
     if !notice.is_empty()
         && !filter.error.is_empty()
@@ -203,6 +211,8 @@ pub(crate) async fn list(
     let sequences = session
         .query("SELECT name FROM sequence_type ORDER BY 1", &[])
         .await?;
+    let results = trials.results(&session).await?;
+    let trial = results.about(&filter, last_failure(&messages));
     let content = html! {
         @if after.is_empty() { (address(&link(&filter))) }
         h1 { "Messages" }
@@ -210,9 +220,10 @@ pub(crate) async fn list(
         (tabs(&filter, &counts))
         (filter_form(&filter, &sequences, &counts))
         @if !filter.error.is_empty() { p { "Error: " strong { bdi { (filter.error) } } } }
-        @if !groups.is_empty() { (error_table(&session, &filter, &groups)) }
+        @if !groups.is_empty() { (error_table(&session, &filter, &groups, &results)) }
         @if messages.is_empty() { p.answer { "No messages match." } } @else {
-            @if session.may_act { (bulk_actions(&filter, &counts)) }
+            @if session.may_act { (bulk_actions(&filter, &counts, trial.as_ref().map(Report::verdict))) }
+            @if let Some(trial) = &trial { (trial.render()) }
             (message_table(&session, &messages).await?)
             p.pages {
                 @if !after.is_empty() { a href=(link(&filter)) { "First page" } " " }
@@ -227,12 +238,13 @@ pub(crate) async fn list(
 
 pub(crate) async fn message(
     Extension(console): Extension<Console>,
+    Extension(trials): Extension<Trials>,
     method: Method,
     Path(id): Path<i64>,
     Form(form): Fields,
 ) -> Page {
     let session = console.open().await?;
-    let notice = act(&session, method, &form, &Filter::default()).await?;
+    let notice = act(&session, &trials, method, &form, &Filter::default()).await?;
     let messages = session.stored(&[id]).await?;
     let Some(row) = messages.first() else {
         let reason = "This message is no longer stored: it was processed or skipped.";
@@ -288,12 +300,21 @@ pub(crate) async fn dead_letters(Query(filter): Query<Filter>) -> Redirect {
 /// script may not follow a redirect.
 pub(crate) async fn act_on_dead_letters(
     console: Extension<Console>,
+    trials: Extension<Trials>,
     Query(filter): Query<Filter>,
     form: Fields,
 ) -> Page {
     let status = "dead".to_owned();
     let filter = Query(Filter { status, ..filter });
-    list(console, Method::POST, filter, Query::default(), form).await
+    list(
+        console,
+        trials,
+        Method::POST,
+        filter,
+        Query::default(),
+        form,
+    )
+    .await
 }
 
 /// Returns the newest error of a message as plain text.

@@ -14,6 +14,7 @@ use crate::{
     queries::{BLOCKED, OWNERS},
     rates::{Numbers, Rates},
     table::LISTS,
+    trials::Trials,
 };
 
 /// A large number. It has the colour of a status and a link to its list, unless it is zero.
@@ -89,12 +90,13 @@ fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
 /// The filter only says what a button acts on.
 pub(crate) async fn overview(
     Extension(console): Extension<Console>,
+    Extension(trials): Extension<Trials>,
     method: Method,
     Query(filter): Query<Filter>,
     Form(form): Fields,
 ) -> Page {
     let session = console.open().await?;
-    let notice = act(&session, method, &form, &filter).await?;
+    let notice = act(&session, &trials, method, &form, &filter).await?;
     let owners = session.query(OWNERS, &[]).await?;
     let blocked = session.query(BLOCKED, &[]).await?;
     let rates = console.database.rates(&session).await?;
@@ -103,7 +105,7 @@ pub(crate) async fn overview(
         h1.unseen { "Overview" }
         (banners(&session, "").await?)
         (totals(&owners, &blocked, rates.writes.as_ref()))
-        (causes(&session, &owners, &blocked).await?)
+        (causes(&session, &trials, &owners, &blocked).await?)
         h2 { "Consumers" }
         @if owners.is_empty() { p { "No consumer has used this inbox yet." } } @else {
             (owner_table(&session, &owners, &rates))

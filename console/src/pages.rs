@@ -25,6 +25,7 @@ use crate::{
     picture::{answer, is_by_arrival, line, order, positions},
     queries::{CONTEXT, EXACT, FOUND, QUEUE, TYPES},
     table::message_table,
+    trials::{Report, Trials, Verdict, last_failure},
 };
 
 fn context_table(rows: &[Row]) -> Markup {
@@ -113,7 +114,7 @@ pub(crate) async fn search(
 }
 
 /// The buttons of an open context, the safest first. Each one is only there if it has an effect.
-fn repairs(context: &Row, messages: &[Row]) -> Markup {
+fn repairs(context: &Row, messages: &[Row], verdict: Option<Verdict>) -> Markup {
     let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
     let target = context.get("target");
     let can_retry =
@@ -126,7 +127,7 @@ fn repairs(context: &Row, messages: &[Row]) -> Markup {
     html! {
         form.buttons method="post" {
             @if messages.iter().any(can_retry) {
-                (Failed { number: failed, poison }.buttons_for(&plural(failed, "failed message"), ""))
+                (Failed { number: failed, poison, verdict }.buttons_for(&plural(failed, "failed message"), ""))
             }
             @if let Some(positions) = missing_positions(context) {
                 (labelled(&SKIP_GAP, &SKIP_GAP.applied_to(&positions), target, ""))
@@ -139,6 +140,7 @@ fn repairs(context: &Row, messages: &[Row]) -> Markup {
 
 pub(crate) async fn context(
     Extension(console): Extension<Console>,
+    Extension(trials): Extension<Trials>,
     method: Method,
     Path(id): Path<i64>,
     Form(form): Fields,
@@ -148,7 +150,7 @@ pub(crate) async fn context(
         context: id,
         ..Filter::default()
     };
-    let notice = act(&session, method, &form, &filter).await?;
+    let notice = act(&session, &trials, method, &form, &filter).await?;
     let rows = session.query(CONTEXT, &[&id]).await?;
     let Some(context) = rows.first() else {
         let reason =
@@ -164,6 +166,8 @@ pub(crate) async fn context(
     let queue = session.query(QUEUE, &[&id]).await?;
     let (messages, more) = session.page(&filter, "").await?;
     let processed = session.processed_in(id).await?;
+    let results = trials.results(&session).await?;
+    let trial = results.about(&filter, last_failure(&messages));
     let next: Option<i64> = context.get("next_position");
     let content = html! {
         h1 { bdi { (title) } " " small { bdi { (sequence) } ", " (state.to_lowercase()) } }
@@ -176,7 +180,8 @@ pub(crate) async fn context(
         } @else {
             div { (order(&types)) }
         }
-        @if session.may_act && state == "OPEN" { (repairs(context, &messages)) }
+        @if session.may_act && state == "OPEN" { (repairs(context, &messages, trial.as_ref().map(Report::verdict))) }
+        @if let Some(trial) = &trial { (trial.render()) }
         @if !messages.is_empty() {
             h2 { "Unprocessed messages" small { " " (grouped(unprocessed)) } }
             (message_table(&session, &messages).await?)

@@ -97,7 +97,8 @@ pub(crate) const RIGHTS: &str = "
         to_regprocedure('inbox_stat_counters(boolean)') IS NOT NULL,
         extract(epoch FROM now())::text,
         to_regclass('sequenced_message') IS NOT NULL AND to_regclass('inbox_paused_consumer') IS NULL,
-        to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
+        to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"'),
+        now()";
 
 /// What is stored for each sequence and plain consumer. A sequence includes its messages without a
 /// context. Those that need an operator come first.
@@ -194,12 +195,15 @@ pub(crate) const GAPS: &str = concat!("
     WHERE c.name = $1 AND c.cause = 'gap' ORDER BY c.since, c.id LIMIT 1000");
 
 /// Failed messages by consumer and error, with the contexts that they block, and the number of all such
-/// `cards`. Those that hold up the most messages come first. Unless the parameter is true, all errors
-/// count as one.
+/// `cards`. Those that hold up the most messages come first. Unless the first parameter is true, all
+/// errors count as one.
 ///
 /// A group is small if it blocks nothing and has fewer than 10 messages, or if its consumer has five that
 /// hold up more. More than three small groups become one row, which counts them as `errors`. A poison
-/// message is never hidden there.
+/// message is never hidden there, and neither are the causes of trials: the consumers in the second
+/// parameter, with the errors in the third.
+///
+/// `ids` has the messages with the consumer and error of a row, whether they are dead letters or not.
 #[rustfmt::skip]
 pub(crate) const FAILURES: &str = concat!("
     WITH failed AS (
@@ -208,7 +212,8 @@ pub(crate) const FAILURES: &str = concat!("
             m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
             min(", headline!(200), ") AS first, max(", headline!(200), ") AS last,
             count(*) FILTER (WHERE e.is_poison) AS poison,
-            bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid
+            bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid,
+            array_agg(m.id) FILTER (WHERE $1) AS ids
         FROM inbox_messages m ", derived!(), "
         WHERE m.state = 'FAILED' AND (e.status = 'dead' OR e.flag = 'retrying')
         GROUP BY 1, 2, 3, 4),
@@ -230,18 +235,79 @@ pub(crate) const FAILURES: &str = concat!("
         GROUP BY 1, 2, 3),
     sized AS (
         SELECT g.*, g.poison < g.messages AND (g.waiting = 0 AND g.messages < 10 OR row_number() OVER (
-            PARTITION BY g.name, g.status ORDER BY g.messages + g.waiting DESC, g.error) > 5) AS is_small
+            PARTITION BY g.name, g.status ORDER BY g.messages + g.waiting DESC, g.error) > 5)
+            AND (g.name, g.error) NOT IN (SELECT * FROM unnest($2::text[], $3::text[])) AS is_small
         FROM grouped g),
     folded AS (
         SELECT s.*, s.is_small AND count(*) FILTER (WHERE s.is_small) OVER (PARTITION BY s.name, s.status) > 3 AS is_folded
-        FROM sized s)
-    SELECT f.name, f.status, count(*) AS errors, min(f.error) AS error, min(f.kind) AS kind, min(f.title) AS title,
-        sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
-        bool_and(f.are_rejected) AS are_rejected, sum(f.contexts)::bigint AS contexts,
-        sum(f.waiting)::bigint AS waiting, count(*) OVER () AS cards
-    FROM folded f
-    GROUP BY f.name, f.status, CASE WHEN NOT f.is_folded THEN f.error END
-    ORDER BY sum(f.messages + f.waiting) DESC, f.status, f.name, error LIMIT 20");
+        FROM sized s),
+    shown AS (
+        SELECT f.name, f.status, count(*) AS errors, min(f.error) AS error, min(f.kind) AS kind, min(f.title) AS title,
+            sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
+            bool_and(f.are_rejected) AS are_rejected, sum(f.contexts)::bigint AS contexts,
+            sum(f.waiting)::bigint AS waiting, count(*) OVER () AS cards
+        FROM folded f
+        GROUP BY f.name, f.status, CASE WHEN NOT f.is_folded THEN f.error END
+        ORDER BY sum(f.messages + f.waiting) DESC, f.status, f.name, error LIMIT 20)
+    SELECT s.*, ARRAY(
+        SELECT unnest(f.ids) FROM failed f WHERE $1 AND s.errors = 1 AND f.name = s.name AND f.error = s.error) AS ids
+    FROM shown s
+    ORDER BY s.messages + s.waiting DESC, s.status, s.name, s.error");
+
+/// When the messages with these ids first failed with an error of this group: not after `time`, which is
+/// `latest` to the minute, and not before `earliest`. A message that was only postponed has not failed.
+///
+/// The two differ for two reasons:
+///
+/// - A message keeps its last 10 failures. If it has lost some, and its record does not begin with another
+///   error, the first one can be as old as the message.
+/// - Grouping an error is slow, so only the 100 messages that failed first are read. The oldest failure of the
+///   next one, whatever its error, is the limit for all others.
+#[rustfmt::skip]
+pub(crate) const BEGAN: &str = concat!("
+    WITH oldest AS (
+        SELECT s.id, least(s.state_changed_at, (s.errors -> -1 ->> 'at')::timestamptz,
+            CASE WHEN s.attempts > jsonb_array_length(s.errors) THEN s.created_at END) AS since
+        FROM sequenced_message s
+        WHERE s.id = ANY ($1) AND (s.attempts > 0 OR s.last_error IS NOT NULL)
+        ORDER BY 2, 1 LIMIT 101),
+    inspected AS (
+        SELECT least(h.first, s.state_changed_at) AS first, s.created_at,
+            -- Entries that are no attempts, such as conflicts, also push failures out of a full record.
+            s.attempts > CASE WHEN h.entries < 10 THEN h.entries ELSE h.alike END
+                AND (h.alike = 0 OR h.oldest_alike = h.entries) AS is_cut
+        FROM (SELECT o.id FROM oldest o ORDER BY o.since, o.id LIMIT 100) AS o
+        JOIN sequenced_message s USING (id)
+        CROSS JOIN LATERAL (
+            SELECT jsonb_array_length(s.errors) AS entries, count(*) AS alike, max(e.place) AS oldest_alike,
+                min((e.failure ->> 'at')::timestamptz) AS first
+            FROM jsonb_array_elements(s.errors) WITH ORDINALITY AS e (failure, place)
+            CROSS JOIN LATERAL (SELECT e.failure ->> 'error' AS last_error, 1 AS attempts, 'dead' AS status) AS m
+            WHERE ", error_group!(), " = $2) AS h)
+    SELECT min(i.first) AS time, to_char(min(i.first) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI') AS latest,
+        to_char(least(min(i.first), min(i.created_at) FILTER (WHERE i.is_cut),
+            (SELECT o.since FROM oldest o ORDER BY o.since OFFSET 100)) AT TIME ZONE 'UTC',
+            'YYYY-MM-DD HH24:MI') AS earliest
+    FROM inspected i HAVING count(*) > 0");
+
+/// What a trial remembers of the messages with these ids.
+#[rustfmt::skip]
+pub(crate) const BEFORE_TRIAL: &str = concat!("
+    SELECT m.id, m.message_type, m.idempotence_id, m.kind = 'consumer' AS is_plain, m.attempts, m.name,
+        ", error_group!(), " AS error
+    FROM inbox_messages m WHERE m.id = ANY ($1)");
+
+/// A row for each of these message types and ids, whose status is NULL if the message is gone. The id of the
+/// record would not do: `inbox_claim` deletes a failure, and `inbox_fail` then stores it under a new one.
+#[rustfmt::skip]
+pub(crate) const SINCE_TRIAL: &str = concat!("
+    SELECT CASE s.state WHEN 'SKIPPED' THEN 'skipped' ELSE m.status END AS status, m.attempts, m.name, m.paused,
+        ", error_group!(), " AS error
+    FROM unnest($1::text[], $2::text[], $3::boolean[]) WITH ORDINALITY AS t (type, id, is_plain, place)
+    LEFT JOIN sequenced_message s
+        ON s.message_type = t.type AND s.idempotence_id = t.id AND (s.sequence_instance_id IS NULL) = t.is_plain
+    LEFT JOIN LATERAL (SELECT * FROM inbox_messages m WHERE m.id = s.id OFFSET 0) AS m ON true
+    ORDER BY t.place");
 
 /// The contexts with these ids, in their order.
 pub(crate) const LISTED: &str =

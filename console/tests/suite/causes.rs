@@ -153,10 +153,10 @@ fn cards_are_sorted_by_what_they_hold_up_and_small_groups_fold() {
             "1 not fetched No worker polls, or the workers are behind ledger · 79 more messages behind them",
             "1 to be retried postponed customer · blocks 1 context with 70 waiting messages",
             "1 gap a is missing position 1 ledger · 65 waiting messages",
-            "60 dead letters 30 different errors customer · last",
+            "60 dead letters 30 different errors customer Last",
             "10 dead letters timeout customer",
             "1 dead letter customer refused customer · blocks 1 context with 1 waiting message",
-            "1 dead letter audit refused audit · ",
+            "1 dead letter audit refused audit First failure",
         ],
     );
 }

@@ -2,7 +2,10 @@
 
 use inbox_test_support::{Database, releases::RELEASED_INBOX_SQL};
 
-use crate::{Console, INBOX, SHOP, cluster, shop};
+use crate::{
+    Console, INBOX, SHOP, cards, cluster, shop,
+    trials::{OUTAGE, fail, reports, succeed},
+};
 
 #[test]
 fn an_older_inbox_gets_a_request_to_upgrade() {
@@ -56,6 +59,28 @@ fn an_inbox_of_0_6_0_needs_no_upgrade() {
     }
     let (_, page) = console.post("/?name=billing", "pause=consumer");
     assert!(page.contains("<bdi>Paused billing."), "{page}");
+}
+
+#[test]
+fn each_supported_inbox_has_what_a_trial_and_a_first_failure_need() {
+    for script in &RELEASED_INBOX_SQL[3..] {
+        let database = Database::on(cluster());
+        database.execute(&format!(
+            "DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script}"
+        ));
+        database.execute(OUTAGE);
+        let console = Console::new(&database, &[]);
+        console.post("/messages?status=dead&name=payments", "retry=first");
+        succeed(&database, "payments", 9);
+        fail(&database, "payments", 1, "timeout after 1 ms", 10);
+        assert_eq!(
+            reports(&console, "/"),
+            [
+                "9 took effect; 1 failed again with the same error (to be retried). Expect some of the rest to fail again."
+            ]
+        );
+        assert!(cards(&console)[0].contains("First failure "));
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod began;
 mod browser;
 mod causes;
 mod compatibility;
@@ -12,6 +13,7 @@ mod pause;
 mod protocol;
 mod proxy;
 mod source;
+mod trials;
 
 use std::{
     fs,

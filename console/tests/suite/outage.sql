@@ -20,5 +20,9 @@ SELECT inbox_record_failure('mail', 'receipt-' || n, payload_text => '{}', max_a
     error => format('no mailbox for %s@example.com', translate(n::text, '0123456789', 'aeioulmnrs')))
 FROM generate_series(1, 200) AS n;
 
-UPDATE sequenced_message SET state_changed_at = now() - interval '1 minute' * CASE message_type WHEN 'ledger' THEN 95 ELSE 12 END;
+-- The failures are spread over the last 100 minutes.
+UPDATE sequenced_message SET state_changed_at = now() - CASE message_type
+    WHEN 'ledger' THEN interval '95 minutes' WHEN 'mail' THEN interval '12 minutes' + id % 200 * interval '5 seconds'
+    ELSE interval '100 minutes' - id * interval '0.5 seconds' END;
+UPDATE sequenced_message SET created_at = state_changed_at, errors = jsonb_set(errors, '{0,at}', to_jsonb(state_changed_at));
 ANALYZE;

@@ -1,0 +1,358 @@
+//! Trials: which messages “Retry 10 first” has retried, and what has become of them.
+//!
+//! The inbox deletes a message when it takes effect, so only the console can know who took part.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, SystemTime},
+};
+
+use maud::{Markup, html};
+use tokio_postgres::{Error, Row};
+
+use crate::{
+    database::{Filter, Session},
+    layout::{age, time},
+    links::link,
+    queries::{BEFORE_TRIAL, SINCE_TRIAL},
+};
+
+/// An older trial says little about the next retry.
+const LIFETIME: Duration = Duration::from_secs(3600);
+
+/// How many trials are remembered. The overview has no more cards for errors.
+const REMEMBERED: usize = 20;
+
+/// A message as it was when its trial began.
+#[derive(Clone)]
+pub(crate) struct Tried {
+    pub(crate) id: i64,
+    message_type: String,
+    idempotence_id: String,
+    is_plain: bool,
+    attempts: i32,
+    consumer: String,
+    /// The group of its error.
+    error: String,
+}
+
+impl Tried {
+    pub(crate) async fn read(session: &Session, ids: &[i64]) -> Result<Vec<Self>, Error> {
+        let rows = session.query(BEFORE_TRIAL, &[&ids]).await?;
+        let tried = rows.iter().map(|row| Self {
+            id: row.get("id"),
+            message_type: row.get("message_type"),
+            idempotence_id: row.get("idempotence_id"),
+            is_plain: row.get("is_plain"),
+            attempts: row.get("attempts"),
+            consumer: row.get("name"),
+            error: row.get("error"),
+        });
+        Ok(tried.collect())
+    }
+
+    /// Returns whether it had the consumer, the type and the error of a filter.
+    fn had_cause(&self, filter: &Filter) -> bool {
+        ["", &self.consumer, &self.message_type].contains(&&*filter.name)
+            && ["", &self.message_type].contains(&&*filter.message_type)
+            && ["", &self.error].contains(&&*filter.error)
+    }
+}
+
+#[derive(Clone)]
+struct Trial {
+    /// By the server's clock, like the times of failures.
+    began: SystemTime,
+    /// What its messages were chosen from.
+    filter: Filter,
+    messages: Vec<Tried>,
+}
+
+/// The recent trials of all operators, the newest first.
+#[derive(Clone, Default)]
+pub(crate) struct Trials(Arc<Mutex<Vec<Trial>>>);
+
+impl Trials {
+    fn recent(&self) -> MutexGuard<'_, Vec<Trial>> {
+        let mut trials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent = |it: &Trial| age(Some(it.began)).is_none_or(|age| age < LIFETIME);
+        trials.retain(|it| is_recent(it) && !it.messages.is_empty());
+        trials.truncate(REMEMBERED);
+        trials
+    }
+
+    pub(crate) fn begin(&self, began: SystemTime, filter: &Filter, messages: Vec<Tried>) {
+        let trial = Trial {
+            began,
+            filter: filter.clone(),
+            messages,
+        };
+        self.recent().insert(0, trial);
+    }
+
+    /// Forgets the trials whose rest an action on a whole filter has dealt with. If their error comes
+    /// back, an old success must not recommend a retry.
+    pub(crate) fn end(&self, filter: &Filter) {
+        for trial in self.recent().iter_mut() {
+            let chosen = &trial.filter;
+            if ["", &chosen.status].contains(&&*filter.status)
+                && ["", &chosen.search].contains(&&*filter.search)
+                && [0, chosen.context].contains(&filter.context)
+            {
+                trial.messages.retain(|it| !it.had_cause(filter));
+            }
+        }
+    }
+
+    /// Looks up what has become of their messages.
+    pub(crate) async fn results(&self, session: &Session) -> Result<Results, Error> {
+        let trials = self.recent().clone();
+        let (mut types, mut ids, mut are_plain) = (Vec::new(), Vec::new(), Vec::new());
+        for tried in trials.iter().flat_map(|it| &it.messages) {
+            types.push(&tried.message_type);
+            ids.push(&tried.idempotence_id);
+            are_plain.push(tried.is_plain);
+        }
+        let rows = match trials.is_empty() {
+            true => Vec::new(),
+            false => {
+                session
+                    .query(SINCE_TRIAL, &[&types, &ids, &are_plain])
+                    .await?
+            }
+        };
+        let mut rows = rows.iter();
+        let results = trials.into_iter().map(|trial| {
+            let messages = trial.messages.iter().zip(&mut rows);
+            let outcomes = messages.map(|(tried, row)| Outcome::of(tried, row));
+            let outcomes = outcomes.collect();
+            (trial, outcomes)
+        });
+        Ok(Results(results.collect()))
+    }
+}
+
+/// A failure of a message after its trial began.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Failure {
+    is_other_error: bool,
+    pub(crate) consumer: String,
+    /// The group of its error.
+    pub(crate) error: String,
+    /// `dead` or `retrying`.
+    pub(crate) status: &'static str,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    TookEffect,
+    Failed(Failure),
+    NotRun { is_paused: bool },
+    Skipped,
+}
+
+impl Outcome {
+    /// The row is that of `SINCE_TRIAL`.
+    fn of(tried: &Tried, row: &Row) -> Self {
+        let failed = |status| {
+            let error: String = row.get("error");
+            Self::Failed(Failure {
+                is_other_error: error != tried.error,
+                consumer: row.get("name"),
+                error,
+                status,
+            })
+        };
+        match row.get::<_, Option<&str>>("status") {
+            None => Self::TookEffect,
+            Some("skipped") => Self::Skipped,
+            Some("dead") => failed("dead"),
+            Some(_) if row.get::<_, i32>("attempts") > tried.attempts => failed("retrying"),
+            Some(_) => Self::NotRun {
+                is_paused: row.get("paused"),
+            },
+        }
+    }
+
+    fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Failed(failure) => Some(failure),
+            _ => None,
+        }
+    }
+
+    /// Says that `who`, such as “all 10”, had this outcome.
+    fn render(&self, who: &str) -> Markup {
+        html! {
+            @match self {
+                Self::TookEffect => { (who) " took effect" }
+                Self::Failed(failure) => {
+                    @let list = Filter {
+                        status: failure.status.to_owned(),
+                        name: failure.consumer.clone(),
+                        error: failure.error.clone(),
+                        ..Filter::default()
+                    };
+                    a href=(link(&list)) { (who) " failed again" }
+                    @if failure.is_other_error { " with another error, “" bdi { (failure.error) } "”" }
+                    @else { " with the same error" }
+                    @if failure.status == "dead" { " (dead-lettered)" } @else { " (to be retried)" }
+                }
+                Self::NotRun { .. } => { (who) " not run yet" }
+                Self::Skipped => { (who) " skipped" }
+            }
+        }
+    }
+}
+
+/// The recent trials, the newest first, each with the outcomes of its messages.
+pub(crate) struct Results(Vec<(Trial, Vec<Outcome>)>);
+
+impl Results {
+    /// Returns the newest trial with the cause of a filter, on whichever page it began. A filter without
+    /// an error can have many causes, so only a trial of that same filter speaks for it. The time is when
+    /// the rest has last failed.
+    pub(crate) fn about(
+        &self,
+        filter: &Filter,
+        last_failure: Option<SystemTime>,
+    ) -> Option<Report<'_>> {
+        self.0.iter().find_map(|(trial, outcomes)| {
+            let is_meant = |tried: &Tried| match filter.error.is_empty() {
+                true => trial.filter == *filter,
+                false => tried.had_cause(filter),
+            };
+            let messages = trial.messages.iter().zip(outcomes);
+            let mut outcomes: Vec<_> = messages
+                .filter_map(|(tried, outcome)| is_meant(tried).then_some(outcome))
+                .collect();
+            outcomes.sort_unstable();
+            (!outcomes.is_empty()).then(|| Report {
+                about: link(filter),
+                began: trial.began,
+                has_newer_failure: last_failure > Some(trial.began),
+                outcomes,
+            })
+        })
+    }
+
+    /// Returns the consumers and, in the same order, the errors that the messages had or have now.
+    pub(crate) fn causes(&self) -> (Vec<&str>, Vec<&str>) {
+        let before = self.0.iter().flat_map(|(trial, _)| &trial.messages);
+        let outcomes = self.0.iter().flat_map(|(_, outcomes)| outcomes);
+        let now = outcomes.filter_map(Outcome::failure);
+        let before = before.map(|it| (&*it.consumer, &*it.error));
+        before
+            .chain(now.map(|it| (&*it.consumer, &*it.error)))
+            .unzip()
+    }
+}
+
+/// Returns when the newest dead letter in a list of messages has failed.
+pub(crate) fn last_failure(messages: &[Row]) -> Option<SystemTime> {
+    let dead = messages
+        .iter()
+        .filter(|row| row.get::<_, &str>("status") == "dead");
+    dead.map(|row| row.get("time")).max()
+}
+
+/// What a trial says about the rest.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Verdict {
+    Running,
+    Passed,
+    Mixed,
+    Failed,
+    /// It has passed, but other messages have failed since it began.
+    Outdated,
+    /// All its messages were skipped.
+    Void,
+}
+
+/// How a trial went.
+pub(crate) struct Report<'a> {
+    /// Tells the script which report of a newer page replaces this one.
+    about: String,
+    began: SystemTime,
+    has_newer_failure: bool,
+    /// Sorted.
+    outcomes: Vec<&'a Outcome>,
+}
+
+impl Report<'_> {
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &Failure> {
+        self.outcomes.iter().filter_map(|it| it.failure())
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        let has_success = self.outcomes.contains(&&Outcome::TookEffect);
+        let has_failure = self.failures().next().is_some();
+        let is_pending = |it: &&Outcome| matches!(it, Outcome::NotRun { .. });
+        match (has_success, has_failure) {
+            (true, true) => Verdict::Mixed,
+            (false, true) => Verdict::Failed,
+            _ if self.outcomes.iter().any(is_pending) => Verdict::Running,
+            (true, false) if self.has_newer_failure => Verdict::Outdated,
+            (true, false) => Verdict::Passed,
+            (false, false) => Verdict::Void,
+        }
+    }
+
+    pub(crate) fn render(&self) -> Markup {
+        let paused = Outcome::NotRun { is_paused: true };
+        let (status, advice) = match self.verdict() {
+            Verdict::Running if self.outcomes.contains(&&paused) => {
+                ("paused", "Resume the consumer to get a result.")
+            }
+            Verdict::Running => ("ready", "Wait for the result."),
+            Verdict::Passed => ("processed", "Retry the rest."),
+            Verdict::Mixed => ("waiting", "Expect some of the rest to fail again."),
+            Verdict::Failed => ("dead", "Fix the cause before you retry the rest."),
+            Verdict::Outdated => ("waiting", "Others have failed since. Start another trial."),
+            Verdict::Void => ("skipped", "Start another trial."),
+        };
+        html! {
+            p.trial.(status) data-about=(self.about) {
+                strong { "Trial " (time(Some(self.began))) " ago:" }
+                @for (index, alike) in self.outcomes.chunk_by(|one, other| one == other).enumerate() {
+                    @let is_all = alike.len() > 1 && alike.len() == self.outcomes.len();
+                    @if index > 0 { "; " } @else { " " }
+                    (alike[0].render(&format!("{}{}", if is_all { "all " } else { "" }, alike.len())))
+                }
+                ". " strong { (advice) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one_message() -> Vec<Tried> {
+        vec![Tried {
+            id: 2,
+            message_type: "mail".to_owned(),
+            idempotence_id: "1".to_owned(),
+            is_plain: true,
+            attempts: 1,
+            consumer: "mail".to_owned(),
+            error: "timeout".to_owned(),
+        }]
+    }
+
+    #[test]
+    fn only_the_newest_trials_of_the_last_hour_are_remembered() {
+        let trials = Trials::default();
+        for context in 1..=25 {
+            let filter = Filter {
+                context,
+                ..Filter::default()
+            };
+            trials.begin(SystemTime::now(), &filter, one_message());
+        }
+        trials.recent()[0].began -= LIFETIME;
+        let contexts: Vec<_> = trials.recent().iter().map(|it| it.filter.context).collect();
+        assert_eq!(contexts, Vec::from_iter((6..=24).rev()));
+    }
+}
