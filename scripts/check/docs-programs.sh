@@ -1,20 +1,15 @@
 #!/usr/bin/env bash
-# Follows the README: its install command as a role without superuser rights, its SQL, and its Python consumer in an
-# empty folder, with a handler that fails once. Then runs the program of docs/rust.md. The scripts in scripts/sdk run
-# those of the other clients.
+# Follows the README: its install command as a role without superuser rights, its SQL, and its Rust program, with a handler
+# that fails once. Then checks the dependencies of docs/rust.md, and runs its test. The scripts in scripts/sdk do that for
+# the other guides, and examples/kafka/tests runs the services of all four.
 
 # shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck source=scripts/lib/on-server.sh
 . scripts/lib/on-server.sh
-# shellcheck source=scripts/lib/examples.sh
-. scripts/lib/examples.sh
 # shellcheck source=scripts/lib/docs.sh
 . scripts/lib/docs.sh
-scripts/sdk/python.sh build
-
-diff <(page_code README.md python) examples/python/worker.py ||
-    fail "the README (<) differs from examples/python/worker.py (>)"
+cargo build --quiet "${other_crates[@]}" --bin program-of-the-guide
 
 name=readme_$$
 folder=$(mktemp -d)
@@ -26,35 +21,39 @@ clean_up() {
 }
 on_database postgres --command="CREATE ROLE $name LOGIN" --command="CREATE DATABASE $name OWNER $name"
 trap clean_up EXIT
-export DATABASE_URL="user=$name dbname=$name"
+export DATABASE_URL="postgres:///$name?host=$PGHOST&port=$PGPORT&user=$name"
 ln -s "$root" "$folder/sequential_inbox"
 page_code README.md text | grep '^psql ' | (cd "$folder" && bash -e >/dev/null)
 
-page_code README.md sql | on_database "$DATABASE_URL" --output=/dev/null
-left=$(on_database "$name" --tuples-only --no-align --command="
-    SELECT name FROM inbox.sequence_type UNION SELECT name FROM inbox.inbox_consumers")
-[ -z "$left" ] || fail "the first SQL of the README has left something behind: $left"
-
 # shellcheck disable=SC2016 # the backticks are Markdown
-sed -n '/^## Write a consumer/,$ { /^```sql$/,/^```$/ { /^```/!p } }' README.md |
-    on_database "$DATABASE_URL" --output=/dev/null
+sed -n '/^```sql$/,/^```$/ { /^```/!p }' README.md | on_database "$DATABASE_URL" --output=/dev/null
 on_database "$DATABASE_URL" --command="ALTER TABLE ledger ADD attempt serial CHECK (attempt > 1)"
 
-page_code README.md python >"$folder/worker.py"
-"$venv/bin/python" "$folder/worker.py" &
+"$target/debug/program-of-the-guide" &
 consumer=$!
 for _ in {1..240}; do
     effects=$(on_database "$name" --tuples-only --no-align --command="
         SELECT string_agg(message_id, ' ' ORDER BY attempt) FROM ledger
         HAVING NOT EXISTS (SELECT FROM inbox.inbox_messages WHERE name = 'billing')")
     [ -z "$effects" ] || break
+    kill -0 "$consumer" || break
     sleep 0.5
 done
-[ "$effects" = "evt-1 evt-2" ] || fail "the Python consumer of the README has processed: $effects"
-say "the Python consumer of the README retries, keeps the order and deduplicates"
+[ "$effects" = "evt-1 evt-2" ] || fail "the program of the README has processed: $effects"
+kill -INT "$consumer"
+wait "$consumer" || fail "the program of the README has failed at Ctrl-C"
+consumer=
+say "the program of the README retries, keeps the order, deduplicates and stops"
 
-cargo build --quiet "${other_crates[@]}" --bin program-of-the-guide
-run_page_program docs/rust.md "$target/debug/program-of-the-guide"
+# A build outside the workspace would compile all libraries again. Cargo only resolves the page's dependencies, which
+# must be the versions that the workspace compiles its code with.
+cargo init --quiet --vcs=none "$folder/project"
+page_code docs/rust.md toml >>"$folder/project/Cargo.toml"
+cp Cargo.lock "$folder/project"
+cargo update --quiet --workspace --manifest-path="$folder/project/Cargo.toml"
+others=$(grep '^checksum' "$folder/project/Cargo.lock" | grep -vxFf Cargo.lock || true)
+[ -z "$others" ] || fail "docs/rust.md needs a crate that is not in Cargo.lock: $others"
 
-# The service that the page links to. sqlx makes a database for each of its tests.
-DATABASE_URL="postgres:///postgres?host=$PGHOST&port=$PGPORT&user=$PGUSER" cargo test --quiet "${other_crates[@]}" --bin axum-service
+# The page's test, and those of the service that it links to. sqlx makes a database for each.
+export DATABASE_URL="postgres:///postgres?host=$PGHOST&port=$PGPORT&user=$PGUSER"
+cargo test --quiet "${other_crates[@]}" --test handler --bin axum-service

@@ -5,31 +5,27 @@
 # page_code PAGE LANGUAGE: prints the page's first block of this language.
 page_code() { awk -v start='```'"$2" 'is_code && /^```/ { exit } is_code; $0 == start { is_code = 1 }' "$root/$1"; }
 
-# run_page_program PAGE COMMAND…: runs the program of a client's page in a new database with the page's SQL. It must
-# print the outcomes that the page states, and then process both messages once and in order.
-run_page_program() (
-    page=$1 database=page_$$ host=$PGHOST log=$(mktemp) program=
-    [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
-    trap '[ -z "$program" ] || kill "$program" || true; wait; rm "$log"
-        on_database postgres --command="DROP DATABASE $database WITH (FORCE)"' EXIT
-    on_database postgres --command="CREATE DATABASE $database"
-    on_database "$database" --output=/dev/null --command="SET inbox_install.schema = 'inbox'" \
-        --file="$root/client/inbox.sql" --command="$(page_code "$page" sql)"
+# save_page_files PAGE: writes the files of a guide into the current folder. The sentence before each block ends with the
+# file's name, as in "Save this as `handler.py`:". tests/programs/guide/build.rs follows the same rule.
+save_page_files() {
+    awk '
+        /^```/ { is_code = !is_code; if (!is_code) file = ""; next }
+        is_code { if (file) print >file; next }
+        match($0, / (as|to) `[^` ]+`:$/) {
+            file = substr($0, RSTART + 5, RLENGTH - 7)
+            system("mkdir -p \"$(dirname " file ")\"")
+        }' "$root/$1"
+}
 
-    DATABASE_URL=postgres://$PGUSER@$host:$PGPORT/$database PYTHONUNBUFFERED=1 \
-        SPRING_DATASOURCE_URL="jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" "${@:2}" >"$log" 2>&1 &
-    program=$!
-    stated=$(sed -n 's/^It prints the \[outcomes\]\([^`]*\)\(.*\)\. Two .*/\2/p' "$root/$page" | sed 's/`\(, \| and \)`/\n/g; s/`//g')
-    for _ in {1..600}; do
-        printed=$(grep -xF "${stated:?$page states no outcomes}" "$log" || true)
-        effects=$(on_database "$database" --tuples-only --no-align \
-            --command="SELECT string_agg(id, ' ' ORDER BY n) FROM payment")
-        if [ "$printed" = "$stated" ] && [ "$effects" = "evt-1 evt-2" ]; then
-            say "ok the program of $page"
-            return
-        fi
-        kill -0 "$program" || break
-        sleep 0.5
-    done
-    fail "the program of $page has processed '$effects', and printed: $(tail -n 60 "$log")"
+# run_page_test PAGE MIGRATION COMMAND…: runs a guide's test in a new database. That gets the inbox and the file MIGRATION,
+# unless this is empty.
+run_page_test() (
+    page=$1 migration=$2 database=page_$$ host=$PGHOST
+    [[ $host != /* ]] || host=127.0.0.1 # JDBC has no Unix sockets
+    trap 'on_database postgres --command="DROP DATABASE $database WITH (FORCE)"' EXIT
+    on_database postgres --command="CREATE DATABASE $database"
+    [ -z "$migration" ] || on_database "$database" --output=/dev/null --command="SET inbox_install.schema = 'inbox'" \
+        --file="$root/client/inbox.sql" --file="$migration"
+    TEST_DATABASE_URL=postgres://$PGUSER@$host:$PGPORT/$database \
+        TEST_DATASOURCE_URL="jdbc:postgresql://$host:$PGPORT/$database?user=$PGUSER" "${@:3}" || fail "the test of $page has failed"
 )

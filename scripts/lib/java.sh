@@ -7,7 +7,9 @@
 # shellcheck disable=SC2034 # the other scripts use it
 copy_jars=org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
 
-run_maven() { MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --batch-mode "$@"; }
+small_jvm='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
+
+run_maven() { MAVEN_OPTS="$small_jvm ${MAVEN_OPTS:-}" mvn --batch-mode "$@"; }
 maven() { run_maven --quiet "$@"; }
 # It is not quiet, because scripts/test.sh counts the tests in Surefire's last line.
 maven_test() { run_maven --no-transfer-progress test "$@"; }

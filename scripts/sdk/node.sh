@@ -50,11 +50,10 @@ test_manual() (
     mkdir "$folder"/{sequential_inbox,project}
     cp --parents "${sources[@]}" "$folder/sequential_inbox"
     cd "$folder/project"
-    say '{}' >package.json
     page_code docs/node.md sh | bash -e >/dev/null
     rm -r "$folder/sequential_inbox"
-    page_code docs/node.md js >worker.mjs
-    run_page_program docs/node.md node worker.mjs
+    save_page_files docs/node.md
+    run_page_test docs/node.md orders.sql node --test
 )
 
 # The URL takes the server from the PG* variables. The second run needs no new build, and leaves out test/libraries.

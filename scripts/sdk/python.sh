@@ -117,8 +117,17 @@ test_installation() {
     same_as_wheel git-url "git+file://$folder/repository#subdirectory=sdk/python"
 }
 
+# The project is outside the checkout, beside a clone.
+test_manual() (
+    mkdir "$folder"/{sequential_inbox,project}
+    cp --recursive --parents "${sources[@]}" "$folder/sequential_inbox"
+    cd "$folder/project"
+    page_code docs/python.md sh | PIP_DISABLE_PIP_VERSION_CHECK=1 bash -e >/dev/null
+    save_page_files docs/python.md
+    run_page_test docs/python.md orders.sql venv/bin/pytest --quiet
+)
+
 test_programs() {
-    run_page_program docs/python.md "$folder/venv/bin/python" -c "$(page_code docs/python.md python)"
     for program in "${released_programs[@]}"; do
         run_released_program "$program" extension
         run_released_program "$program" inbox.sql
@@ -151,6 +160,7 @@ test)
     unset PYTHONDONTWRITEBYTECODE
     ! in_tier 1 || test_package
     if in_tier 2; then
+        test_manual
         test_programs
         test_other_libraries
     fi

@@ -55,20 +55,20 @@ lint() {
 }
 
 # Maven gets a repository of its own, with links to the libraries that it has already downloaded.
-install_like_a_user() {
+use_private_repository() {
     local library
     mkdir repository
     for library in "$HOME"/.m2/repository/*; do
         [ ! -e "$library" ] || [ "${library##*/}" = sequential-inbox ] || ln -s "$library" repository
     done
     export MAVEN_OPTS="-Dmaven.repo.local=$PWD/repository ${MAVEN_OPTS:-}"
-    maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$tested" >&2
 }
 
-# These runs have the installed jar. The last has no optional library, like the manual's program on Spring Boot 4.
+# These runs have the installed jar. The last two have no optional library.
 run_junit_on_the_jar() {
     maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
     maven_test --file sdk/spring/test -Dboot=3.5.16
+    maven_test --file sdk/spring/test -Dboot=4.2.0 -Dtest=SetupTest
 }
 
 # The program of 0.6.0 had Inbox.java in its own package.
@@ -81,13 +81,15 @@ compile_older_programs() {
     done
 }
 
+# The project is beside a clone. The tested jar replaces the one that the page's command has installed, and stays.
 follow_the_manual() (
-    mkdir -p manual/src/main/java/shop
-    cd manual
-    page_code docs/spring.md xml >pom.xml
-    page_code docs/spring.md java >src/main/java/shop/Payments.java
-    maven compile "$copy_jars" >&2
-    run_page_program docs/spring.md java -XX:TieredStopAtLevel=1 -cp 'target/classes:target/dependency/*' shop.Payments
+    mkdir sequential_inbox project
+    (cd "$root" && cp --recursive --parents sdk/spring/{pom.xml,src,LICENSE-*} client/inbox.sql "$folder/sequential_inbox")
+    cd project
+    page_code docs/spring.md sh | MAVEN_OPTS="$small_jvm $MAVEN_OPTS" bash -e >../log || fail "$(tail -n 60 ../log)"
+    maven org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file -Dfile="$tested" >&2
+    save_page_files docs/spring.md
+    run_page_test docs/spring.md '' maven_test -DargLine="$small_jvm"
 )
 
 drop_database() { on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null; }
@@ -138,7 +140,7 @@ run_tests() {
     # A maintainer's `mvn test`, on Spring Boot 3.5.
     ! in_tier 1 || DATABASE_URL=$url maven_test --file sdk/spring
     in_tier 2 || return 0
-    install_like_a_user
+    use_private_repository
     follow_the_manual
     export DATABASE_URL=$url
     run_junit_on_the_jar

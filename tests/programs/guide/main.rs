@@ -1,3 +1,3 @@
-//! The program in `docs/rust.md`. `scripts/check/docs-programs.sh` runs it.
+//! The program of `README.md`. `scripts/check/docs-programs.sh` runs it.
 
-include!(concat!(env!("OUT_DIR"), "/program.rs"));
+include!(concat!(env!("OUT_DIR"), "/readme.rs"));

@@ -57,6 +57,7 @@ pub fn read_only(world: &mut World) {
         Example::Rust | Example::Python | Example::Node => {
             read_only_until(world, "the batch will be repeated", 3);
         }
+        Example::Guide(_) => read_only_until(world, "the record will be repeated", 2),
         Example::SPRING_BATCHES => read_only_until(world, "will be repeated from offset", 70),
         // Spring's default error handler gives up after the tenth attempt.
         Example::Spring | Example::Mixed(..) => {
@@ -65,9 +66,13 @@ pub fn read_only(world: &mut World) {
     }
 }
 
-/// It lasts until an instance has logged the line so often. As in a failover, the sessions that begin meanwhile stay
-/// read-only.
+/// It lasts until an instance has logged the line so often.
 pub fn read_only_until(world: &mut World, line: &str, times: usize) {
+    while_read_only(world, |world| world.wait_for_log(line, times));
+}
+
+/// Sends messages to a read-only database. As in a failover, the sessions that begin meanwhile stay read-only.
+pub fn while_read_only(world: &mut World, meanwhile: impl FnOnce(&mut World)) {
     let alter = format!(
         "ALTER DATABASE {} SET default_transaction_read_only",
         world.database.name()
@@ -75,7 +80,7 @@ pub fn read_only_until(world: &mut World, line: &str, times: usize) {
     world.execute(&format!("{alter} = on"));
     world.end_sessions("instance%");
     world.send(WAVE);
-    world.wait_for_log(line, times);
+    meanwhile(world);
     world.execute(&format!("{alter} = off"));
 }
 

@@ -22,9 +22,21 @@ pub enum Example {
     Python,
     Node,
     Spring,
+    /// The service of a page in `docs`. That of Spring is the example.
+    Guide(Language),
     /// `tests/broker/spring/Mixed.java`, with these arguments.
     Mixed(Boot, &'static [&'static str]),
 }
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Language {
+    Rust,
+    Python,
+    Node,
+}
+
+/// The build script has saved the files of each page in a folder of this one.
+pub const GUIDES: &str = env!("OUT_DIR");
 
 /// Where an instance connects. The topic and the group are named after the database.
 pub struct Addresses {
@@ -61,13 +73,23 @@ static NODE_EXAMPLE: LazyLock<PathBuf> = LazyLock::new(|| {
     Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("examples/typescript/kafka.js")
 });
 
+/// The service of `docs/node.md`, copied to where Node finds the libraries of the example.
+static NODE_GUIDE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let folder = NODE_EXAMPLE.with_file_name("guide");
+    fs::create_dir_all(&folder).unwrap();
+    for file in ["handler.mjs", "service.mjs"] {
+        fs::copy(format!("{GUIDES}/node/{file}"), folder.join(file)).unwrap();
+    }
+    folder.join("service.mjs")
+});
+
 impl Example {
     pub const SPRING_BATCHES: Self = Self::Mixed(Boot::Four, &["--batches=true"]);
 
     /// Returns how many members an instance adds to the group.
     pub fn members(self) -> usize {
         match self {
-            Self::Rust | Self::Python | Self::Node => 1,
+            Self::Rust | Self::Python | Self::Node | Self::Guide(_) => 1,
             Self::Spring | Self::Mixed(..) => listener_threads(),
         }
     }
@@ -121,6 +143,21 @@ impl Example {
                     .env("DATABASE", format!("{url}&application_name={name}"))
                     .env("BROKERS", brokers);
             }
+            Self::Guide(language) => {
+                command = Command::new("setpriv");
+                command.args(["--pdeathsig", "KILL"]);
+                match language {
+                    Language::Rust => command.arg(env!("CARGO_BIN_EXE_service-of-the-guide")),
+                    Language::Python => command
+                        .arg(&*PYTHON)
+                        .arg(format!("{GUIDES}/python/service.py")),
+                    Language::Node => command.arg("node").arg(&*NODE_GUIDE),
+                };
+                command
+                    .env("DATABASE_URL", format!("{url}&application_name={name}"))
+                    .env("BROKERS", brokers)
+                    .env("GROUP", database);
+            }
             Self::Spring | Self::Mixed(..) => {
                 command = self.spring_command();
                 command
@@ -161,6 +198,10 @@ impl Instance {
 
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
+        self.wait()
+    }
+
+    pub fn wait(&mut self) -> ExitStatus {
         wait_for("an instance to stop", || self.process.try_wait().unwrap())
     }
 

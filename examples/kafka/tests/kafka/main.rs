@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod faults;
+mod guides;
 mod instance;
 mod mix;
 mod report;
@@ -28,13 +29,6 @@ static SERVERS: RwLock<()> = RwLock::new(());
 
 fn share_servers() -> RwLockReadGuard<'static, ()> {
     SERVERS.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[test]
-fn the_manual_shows_the_spring_listener() {
-    let source = include_str!("../../../spring/src/main/java/shop/Orders.java");
-    let listener = &source[source.find("@Component").unwrap()..];
-    assert!(include_str!("../../../../docs/spring.md").contains(listener));
 }
 
 #[test]

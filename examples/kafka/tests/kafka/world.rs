@@ -16,10 +16,10 @@ use crate::{
     topic::{BROKER, PATIENCE, Topic},
 };
 
-const MIGRATION: &str =
+pub const MIGRATION: &str =
     include_str!("../../../spring/src/main/resources/db/migration/V2__orders.sql");
 const PRODUCTS: usize = 500;
-const STOCK: i64 = 1_000_000;
+pub const STOCK: i64 = 1_000_000;
 
 /// Shortens backoffs, and the leases of processes that are gone, without waiting for a lock.
 const PASS_TIME: &str = "

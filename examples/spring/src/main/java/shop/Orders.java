@@ -11,7 +11,7 @@ import tools.jackson.databind.json.JsonMapper;
 @Component
 class Orders {
     record Item(int sku) {}
-    private final Inbox.Consumer consumer;
+    final Inbox.Consumer consumer;
 
     Orders(Inbox inbox, JsonMapper json, EntityManager jpa, JdbcTemplate jdbc) {
         consumer = inbox.consumer("orders", message -> {

@@ -1,0 +1,156 @@
+//! The services of `docs/rust.md`, `python.md`, `node.md` and `spring.md` do what those pages say.
+
+use std::fs;
+
+use inbox_test_support::inbox::Session;
+use nix::sys::signal::Signal;
+
+use crate::{
+    CLUSTER, faults,
+    instance::{Example, GUIDES, Language},
+    share_servers,
+    world::{INBOX_SQL, MIGRATION, STOCK, World},
+};
+
+fn file_of_guide(path: &str) -> String {
+    fs::read_to_string(format!("{GUIDES}/{path}")).expect(path)
+}
+
+#[test]
+fn all_guides_have_the_migration_of_these_tests() {
+    for language in ["rust", "python", "node"] {
+        assert_eq!(file_of_guide(&format!("{language}/orders.sql")), MIGRATION);
+    }
+}
+
+/// The tests run the example. `scripts/sdk/spring.sh` builds the page with its own pom, and runs its test.
+#[test]
+fn the_spring_guide_shows_the_example() {
+    let read = |file: &str| {
+        let example = fs::read_to_string(format!("../spring/src/main/{file}")).expect(file);
+        (file_of_guide(&format!("spring/src/main/{file}")), example)
+    };
+    for file in [
+        "java/db/migration/V1__Inbox.java",
+        "java/shop/Orders.java",
+        "java/shop/Reservation.java",
+        "java/shop/Shop.java",
+        "resources/db/migration/V2__orders.sql",
+    ] {
+        let (shown, example) = read(file);
+        assert_eq!(shown, example);
+    }
+    let (shown, example) = read("resources/application.properties");
+    for line in shown.lines().filter(|it| !it.starts_with('#')) {
+        assert!(example.lines().any(|it| it == line), "{line}");
+    }
+}
+
+#[test]
+fn rust() {
+    follow(Language::Rust);
+}
+
+#[test]
+fn python() {
+    follow(Language::Python);
+}
+
+#[test]
+fn node() {
+    follow(Language::Node);
+}
+
+/// A JVM that was started in the background ignores Ctrl-C.
+#[test]
+fn spring() {
+    let _servers = share_servers();
+    let world = &mut World::start(&CLUSTER, Example::Spring, 1);
+    retries_in_order(world);
+    leaves_records_to_its_successor(world, Signal::SIGTERM);
+    dead_letters_bad_records(world);
+    stops_gracefully(world);
+}
+
+fn follow(language: Language) {
+    let _servers = share_servers();
+    let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Guide(language), 0);
+    world.start_instance();
+    retries_in_order(world);
+    leaves_records_to_its_successor(world, Signal::SIGINT);
+    faults::read_only(world);
+    world.verify();
+    dead_letters_bad_records(world);
+    stops_gracefully(world);
+}
+
+/// `send` includes duplicates, and its first message needs the product 1.
+fn retries_in_order(world: &mut World) {
+    world.execute("DELETE FROM stock WHERE sku = 1");
+    world.send(120);
+    world.wait("all offsets", |it| it.topic.is_acknowledged().then_some(()));
+    assert_eq!(stored(world), ["order-0/1", "order-0/2"]);
+    world.execute(&format!("INSERT INTO stock VALUES (1, {STOCK})"));
+    world.verify();
+}
+
+/// It stops during an outage. If it had acknowledged the record that it was repeating, that would be lost.
+fn leaves_records_to_its_successor(world: &mut World, signal: Signal) {
+    faults::while_read_only(world, |world| {
+        world.wait_for_log("will be repeated", 1);
+        world.instances[0].signal(signal);
+        expect_clean_exit(world);
+    });
+    world.start_instance();
+    world.verify();
+}
+
+fn dead_letters_bad_records(world: &mut World) {
+    let topic = &mut world.topic;
+    topic.send(Some(b"ann"), Some("bad"), Some(r#"{"sku": "one"}"#));
+    topic.send(Some(b"bob"), None, Some(r#"{"sku": 1}"#));
+    topic.send(Some(b"bob"), None, Some(r#"{"sku": 1}"#));
+    world.verify();
+    let at_once =
+        "SELECT count(*) FROM inbox.inbox_messages WHERE status = 'dead' AND attempts = 1";
+    assert_eq!(world.value::<i64>(at_once), 3);
+}
+
+/// The signal comes while a worker's handler waits for a lock, with further messages behind it.
+fn stops_gracefully(world: &mut World) {
+    let leases = "SELECT count(*) FROM inbox.sequenced_message WHERE leased_until > now()";
+    let mut holder = Session::new(&world.database);
+    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
+    world.execute(
+        r#"SELECT inbox.inbox_put('orders', 'last-' || n, 'eve', payload_text => '{"sku": 1}')
+           FROM generate_series(1, 5) AS n"#,
+    );
+    world.wait_until_blocked_by(&holder);
+    assert!(world.value::<i64>(leases) > 0);
+
+    world.instances[0].signal(Signal::SIGTERM);
+    // Python and Node log the signal, and the other two leave the group at once.
+    world.wait("the stop to begin", |world| {
+        let has_left = world.topic.group().is_some_and(|(_, it)| it.is_empty());
+        (has_left || world.instances[0].log().contains("stopping")).then_some(())
+    });
+    drop(holder);
+    expect_clean_exit(world);
+    let finished = "SELECT count(*) FROM reservation WHERE message_id = 'last-1'";
+    assert_eq!(world.value::<i64>(finished), 1);
+    assert_eq!(world.value::<i64>(leases), 0);
+}
+
+/// A JVM reports the signal, also after an orderly shutdown.
+fn expect_clean_exit(world: &mut World) {
+    let code = match world.example {
+        Example::Spring => 128 + Signal::SIGTERM as i32,
+        _ => 0,
+    };
+    assert_eq!(world.instances[0].wait().code(), Some(code));
+    world.instances.clear();
+}
+
+fn stored(world: &mut World) -> Vec<String> {
+    world.value("SELECT ARRAY(SELECT idempotence_id FROM inbox.inbox_messages ORDER BY id)")
+}
