@@ -42,7 +42,9 @@ INSERT INTO stock SELECT generate_series(0, 99999), 1000000;
 ANALYZE stock;
 ";
 
-const SETTINGS: [&str; 9] = [
+const SETTINGS: [&str; 10] = [
+    // The example's application.properties is on the class path, and its polls are too small to fill a batch.
+    "--spring.config.name=bench",
     "--logging.level.root=warn",
     "--spring.main.banner-mode=off",
     "--spring.autoconfigure.exclude=org.springframework.boot.hibernate.autoconfigure.HibernateJpaAutoConfiguration",
@@ -143,7 +145,7 @@ impl Service {
     /// The JIT compilers need tens of thousands of messages, and the batches must grow.
     fn warm_up(&mut self) -> anyhow::Result<()> {
         for (topic, _) in SIDES {
-            self.round(topic, THREADS[1], backlog(topic, 3, PRODUCTS))?;
+            self.round(topic, THREADS[1], backlog(topic, 12, PRODUCTS))?;
         }
         Ok(())
     }
@@ -237,7 +239,8 @@ fn local_rows(
 ) -> anyhow::Result<String> {
     let mut service = Service::start(server, server.cluster.port(), database, installation)?;
     service.warm_up()?;
-    let rates = service.measure(|topic| backlog(topic, 1, PRODUCTS))?;
+    // In a shorter round, the wait for the first fetch and for the last thread would weigh too much.
+    let rates = service.measure(|topic| backlog(topic, 3, PRODUCTS))?;
     let steady = service.measure(|_| Load {
         count: 2 * RATE,
         rate: RATE,
@@ -266,7 +269,7 @@ fn distant_rows(server: &Server) -> anyhow::Result<String> {
             ..load
         }
     };
-    for (topic, _) in SIDES.repeat(4) {
+    for (topic, _) in SIDES.repeat(8) {
         service.round(topic, THREADS[2], load(topic))?;
     }
     let rates = service.measure(load)?;
