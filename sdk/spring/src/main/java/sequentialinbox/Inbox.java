@@ -51,12 +51,14 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         /** For a sequence: the record's key is the context. Without the id's header, it becomes a dead letter. */
         public static Message ordered(ConsumerRecord<byte[], byte[]> record) {
-            return KafkaRecords.read(record, true);
+            var it = KafkaRecords.read(record);
+            return new Message(it.id(), it.context(), it.payload(), null, null, it.key(), it.headers());
         }
 
         /** For a plain consumer, which only deduplicates. */
         public static Message unordered(ConsumerRecord<byte[], byte[]> record) {
-            return KafkaRecords.read(record, false);
+            var it = KafkaRecords.read(record);
+            return new Message(it.id(), null, it.payload(), null, null, it.key(), it.headers());
         }
 
         /**
@@ -65,7 +67,15 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          * the message becomes a dead letter. After any other error, this throws, and the record must be repeated.
          */
         public static Message of(ConsumerRecord<byte[], byte[]> record, Identifier identifier) {
-            return KafkaRecords.identify(record, Objects.requireNonNull(identifier, "identifier"));
+            Objects.requireNonNull(identifier, "identifier");
+            var m = ordered(record);
+            try {
+                var it = identifier.identify(m);
+                return new Message(it.id(), it.context(), m.payload, it.type(), it.position(), m.key, m.headers);
+            } catch (Exception | StackOverflowError error) {
+                var headers = KafkaRecords.withIdentityError(m.headers, error);
+                return new Message(null, null, m.payload, null, null, m.key, headers); // without an id, it is a dead letter
+            }
         }
 
         /** Returns null if the header is missing. */
