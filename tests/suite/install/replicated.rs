@@ -72,6 +72,12 @@ fn upgrade_both(cluster: &Cluster, release: &Release) {
         "CREATE SUBSCRIPTION {name} CONNECTION '{dsn}' PUBLICATION inbox WITH (create_slot = false, disable_on_error)"
     ));
     catch_up(&publisher, &subscriber);
+    // Empty tables are equal before they are copied. A copy locks its table while it creates a slot, which on one server
+    // would wait for the upgrade's transaction.
+    let is_copied = "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel";
+    wait_for("the first copy of all tables", || {
+        subscriber.value::<bool>(is_copied).then_some(())
+    });
 
     subscriber.execute(release.upgrade);
     publisher.execute(release.upgrade);
