@@ -8759,7 +8759,8 @@ BEGIN
                 o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
             FROM @extschema@.sequenced_message o
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
-            LIMIT at_most) AS w
+            -- The window does not order them: a plan for an arrival line, as Citus makes one, leaves it out.
+            ORDER BY o.position LIMIT at_most) AS w
         -- The places of an arrival line may have gaps.
         WHERE (w.after = h.position OR declared.ordering = 'arrival')
           -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another

@@ -57,6 +57,12 @@ BEGIN;
 SELECT inbox_put_batch('ba_line', '{r1,r2,r3,r4}', '{r,r,r,r}', '{p,p,p,p}');
 SELECT ids, inbox_take_batch('ba_line', ids::text[], '{r,r}', '{p,p}') FROM unnest(ARRAY['{r2,r3}', '{r1,r3}', '{r3,r2}', '{r3,r5}', '{r4,r5}']) AS ids;
 ROLLBACK;
+-- A run is in the order of its line, wherever its rows are in the table.
+BEGIN;
+SELECT inbox_put_batch('ba_line', '{r1,r2,r3,r4}', '{r,r,r,r}', '{p,p,p,p}');
+UPDATE sequenced_message SET attempts = 0 WHERE message_type = 'ba_line' AND idempotence_id = 'r2';
+SELECT take_polled('ba_line');
+ROLLBACK;
 -- A resend in another context frees the old one: for the messages after it, and not for those before it.
 BEGIN;
 SELECT inbox_fail('ba_line', id, inbox_sequence('ba_line', id)) FROM unnest('{z1,z2,z3}'::text[]) AS id;
