@@ -43,6 +43,9 @@ wanted=("./usr/lib/postgresql/$PG/lib/$extension.so" "$share/$extension.control"
 while IFS= read -r script; do
     wanted+=("$share/$(basename "$script")")
 done < <(find sql -name "$extension--*.sql")
+for picture in docs/images/*.png; do
+    wanted+=("./usr/share/doc/$name/$picture")
+done
 for file in "${wanted[@]}"; do
     grep -qxF "$file" <<<"$contents" || fail "$file is missing in the package"
 done

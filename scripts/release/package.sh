@@ -28,7 +28,7 @@ begin() {
     staging=$packages/deb-$name
     build=$staging/build
     rm -rf "$staging" "$packages/$name"_*.deb
-    mkdir -p "$build/doc/docs"
+    mkdir -p "$build/doc"
     cp -R packaging/debian "$build/debian"
 }
 
@@ -51,8 +51,7 @@ sequential-inbox ($version) unstable; urgency=medium
  -- $maintainer  $(date --utc --date="@$epoch" --rfc-email)
 END
 
-    cp README.md CONTRIBUTING.md "$build/doc/"
-    cp docs/*.md "$build/doc/docs/"
+    cp --parents README.md CONTRIBUTING.md docs/*.md docs/images/* sql/*.md tests/conformance/clients.md "$build/doc/"
     cp CHANGELOG.md "$build/"
     cargo metadata --format-version 1 --no-default-features --features "$feature" \
         --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
