@@ -126,8 +126,10 @@ pub(crate) fn age(session: &mut Session, claims: i64, names: &[&str]) -> anyhow:
     }
     write_runs(session, claims - 2 * sealed, names)?;
     for table in ["inbox_claim_1", "inbox_claim_2"] {
+        // The extension makes its filter only for tables that a rotation has emptied before.
         session.execute(&format!(
-            "INSERT INTO {table} (consumer, message_id)
+            "TRUNCATE {table};
+             INSERT INTO {table} (consumer, message_id)
              SELECT (ARRAY['{}'])[1 + n % {}], gen_random_uuid() FROM generate_series(1, {sealed}) AS n",
             names.join("', '"),
             names.len()
@@ -137,13 +139,13 @@ pub(crate) fn age(session: &mut Session, claims: i64, names: &[&str]) -> anyhow:
     session.execute("CHECKPOINT")
 }
 
-/// Loads what constant traffic keeps in `shared_buffers`: everything but the hashes.
+/// Loads what constant traffic keeps in `shared_buffers`: everything but the hashes. That takes several passes, because the
+/// buffers are full of hashes that were just written, and a block that was used only once is evicted before those.
 pub(crate) fn warm(session: &mut Session) -> anyhow::Result<()> {
-    session.execute(
-        "CREATE EXTENSION IF NOT EXISTS pg_prewarm SCHEMA public;
-         SELECT pg_prewarm(oid) FROM pg_class
-         WHERE relkind IN ('r', 'i') AND relnamespace::regnamespace::text IN ('inbox', 'pg_toast')",
-    )
+    session.execute("CREATE EXTENSION IF NOT EXISTS pg_prewarm SCHEMA public")?;
+    let pass = "SELECT pg_prewarm(oid) FROM pg_class
+        WHERE relkind IN ('r', 'i') AND relnamespace::regnamespace::text IN ('inbox', 'pg_toast')";
+    (0..6).try_for_each(|_| session.execute(pass))
 }
 
 /// Returns the number of packed claims.
