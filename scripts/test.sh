@@ -189,11 +189,11 @@ second_tier() {
     in_background packages test_packages spring python node --then run "lints of sdk/node" scripts/sdk/node.sh lint
     in_background services suite "Rust tests of the services" rust_tests "$waiting_tests" '' --tests
     # What `first_tests` names is left out, except what `never_first` takes back.
-    suite "Rust tests with tools and older releases" rust_tests "$never_first" "$waiting_tests" --tests
-    suite "other Rust tests" rust_tests . "$(any_of "$first_tests" "$never_first" "$waiting_tests")" --tests
+    in_background rust suite "Rust tests with tools and older releases" rust_tests "$never_first" "$waiting_tests" --tests \
+        --then suite "other Rust tests" rust_tests . "$(any_of "$first_tests" "$never_first" "$waiting_tests")" --tests
 
-    # The clients have leases of seconds, so fewer steps run beside their tests.
-    wait_for_background --except packages
+    # The clients have leases of seconds, so only two groups run beside their tests, as in the first tier.
+    wait_for_background --except packages rust
     conformance "conformance of the other drivers" . "$first_cases"
     conformance_at_the_end .
     check_with_pgrx_at_the_end

@@ -12,7 +12,8 @@ cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-f
     --bin program-for-0-7-0 --bin program-for-0-8-0 --bin program-for-0-9-0
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
-inbox_sql=$PWD/client/inbox.sql
+installs=("--file=$PWD/client/inbox.sql")
+! in_tier repeats || installs+=('--command=CREATE EXTENSION sequential_inbox')
 log=$EXAMPLES_BUILD/program.log
 database=programs_$$
 running=
@@ -95,13 +96,13 @@ check_0_3 rust "$target/debug/program-for-0-3-0" stream.csv "host=$PGHOST port=$
 check_0_3 python "$venv/bin/python" python/consumer.py stream.csv
 
 cd ../0.5.0
-for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+for install in "${installs[@]}"; do
     check_0_5 "rust, ${install##*[ /]}" "$install" "$target/debug/program-for-0-5-0"
     check_0_5 "python, ${install##*[ /]}" "$install" "$venv/bin/python" -B python/run.py
 done
 
 cd ../0.6.0
-for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+for install in "${installs[@]}"; do
     check_0_6 "rust, ${install##*[ /]}" "$install" env DATABASE_URL="host=$PGHOST port=$PGPORT user=$PGUSER dbname=$database" \
         "$target/debug/program-for-0-6-0"
     check_0_6 "node, ${install##*[ /]}" "$install" node "$EXAMPLES_BUILD/typescript/0.6.0/worker.js"
@@ -110,7 +111,7 @@ done
 
 for version in 0.7.0 0.8.0 0.9.0; do
     cd "../$version"
-    for install in '--command=CREATE EXTENSION sequential_inbox' "--file=$inbox_sql"; do
+    for install in "${installs[@]}"; do
         check_0_6 "rust, ${install##*[ /]}" "$install" \
             env DATABASE_URL="postgres://$PGUSER@$PGHOST:$PGPORT/$database" "$target/debug/program-for-${version//./-}"
     done

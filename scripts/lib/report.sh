@@ -68,11 +68,11 @@ in_turn() {
     done
 }
 
-# wait_for_background [--except NAME]: `run` never fails, so a failure here means that some steps have not run.
+# wait_for_background [--except NAME…]: `run` never fails, so a failure here means that some steps have not run.
 wait_for_background() {
     local name status
     for name in "${!background[@]}"; do
-        [ "$*" != "--except $name" ] || continue
+        [[ " $* " != *" $name "* ]] || continue
         status=0
         wait "${background[$name]}" || status=$?
         unset "background[$name]"

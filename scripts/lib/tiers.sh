@@ -55,13 +55,17 @@ repeated_cases() {
     say "$in_conformance$(any_of "${patterns[@]}")$"
 }
 
+# These drivers have the same workers as psycopg, asyncio or rust_sqlx.
+same_workers=$(any_of django sqlalchemy sqlalchemy_sync rust_tokio_postgres)
+
 # Only `make test-all` runs these. Each repeats a test of the first two tiers: with Spring Boot 3, with the other edition,
 # or with another driver below the same workers.
 repeated_tests=$(any_of \
     ::with_spring_boot_3 \
     "${in_suite}batches::batches_of_the_extension" \
-    "$in_conformance$(any_of django sqlalchemy sqlalchemy_sync rust_tokio_postgres)::workers::" \
-    "${in_conformance}needs_cpu::$(any_of django sqlalchemy sqlalchemy_sync)::(process|put)_")
+    "${in_conformance}pooler::.*_with_the_extension" \
+    "$in_conformance$same_workers::(workers|processes)::" \
+    "${in_conformance}needs_cpu::$same_workers::(process|put|batches)_")
 
 # A consumer only catches up, and its batches only grow, if the machine has time to spare.
 idle_cases=${in_conformance}needs_cpu::

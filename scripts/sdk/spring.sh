@@ -66,8 +66,10 @@ use_private_repository() {
 
 # These runs have the installed jar. The last two have no optional library.
 run_junit_on_the_jar() {
-    maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
-    ! in_tier repeats || maven_test --file sdk/spring/test -Dboot=3.5.16
+    if in_tier repeats; then
+        maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
+        maven_test --file sdk/spring/test -Dboot=3.5.16
+    fi
     maven_test --file sdk/spring/test -Dboot=4.2.0 -Dtest=SetupTest
 }
 
@@ -149,7 +151,7 @@ run_tests() {
     compile_older_programs
     for version in "${versions[@]}"; do
         if in_tier repeats || [ "$version" = "${versions[0]}" ]; then run_older_program "$version" extension id; fi
-        run_older_program "$version" inbox.sql event-id
+        if in_tier repeats || [ "$version" = "${versions[-1]}" ]; then run_older_program "$version" inbox.sql event-id; fi
     done
 }
 

@@ -6,15 +6,22 @@ use throwaway_cluster::PgBouncer;
 use crate::{
     driver::Example,
     rules,
-    server::{EDITIONS, cluster},
+    server::{EDITIONS, Edition, cluster},
 };
 
 #[test]
 fn psycopg_conforms_through_pgbouncer() {
+    psycopg_conforms(Edition::InboxSql);
+}
+
+#[test]
+fn psycopg_conforms_through_pgbouncer_with_the_extension() {
+    psycopg_conforms(Edition::Extension);
+}
+
+fn psycopg_conforms(edition: Edition) {
     let pgbouncer = PgBouncer::in_front_of(cluster()).unwrap();
-    for edition in EDITIONS {
-        rules::calls_at(pgbouncer.port(), Example::Psycopg, edition);
-    }
+    rules::calls_at(pgbouncer.port(), Example::Psycopg, edition);
 }
 
 fn value(client: &mut Client, query: &str) -> String {
