@@ -65,7 +65,8 @@ BEGIN
         RAISE WARNING 'creating a new, empty inbox in schema %, although there is one in schema %', target, others USING
             DETAIL = 'Inboxes do not share their claims.',
             HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema, and run this file again. '
-                'Remove the new one, or calls without a schema may find it first.';
+                'Remove the new one, or calls without a schema may find it first: '
+                'see docs/administration.md#remove-an-inbox.';
     END IF;
 
     PERFORM set_config('client_min_messages', 'warning', true);

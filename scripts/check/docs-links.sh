@@ -46,7 +46,7 @@ done < <(sed -n 's/.*runbook_url: //p' monitoring/alerts.yml)
 for link in docs/{failures.md#dead-letters,retention.md#{housekeeping,choose-a-retention},connections.md#the-brokers-timeouts}; do
     check_link "the alerts of 0.8.0" "$link" "${link%%#*}"
 done
-for link in $(grep -rh --include='*.sql' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u); do
+for link in $(grep -rh --after-context=2 --include='*.sql' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u); do
     check_link "a HINT in sql/" "$link" "${link%%#*}"
 done
 

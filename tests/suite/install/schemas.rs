@@ -2,7 +2,7 @@
 
 use inbox_test_support::releases::INBOX_SQL;
 
-use super::support::{Project, empty, installed, lines, recipe, warnings};
+use super::support::{Project, assert_same, empty, installed, lines, recipe, warnings};
 use crate::editions::in_both_editions;
 
 #[test]
@@ -38,6 +38,29 @@ fn a_second_inbox_gets_a_warning_once() {
     assert!(database.value::<bool>(
         "SELECT public.inbox_claim('billing', 'm') AND inbox.inbox_claim('billing', 'm')"
     ));
+}
+
+#[test]
+fn removing_a_second_inbox_leaves_the_first_and_the_tables_of_users() {
+    let database = installed(INBOX_SQL);
+    database.execute(
+        "SELECT inbox.inbox_put('billing', 'm', payload_text => '{}'); CREATE TABLE public.ledger (id text)",
+    );
+    let objects = "SELECT pg_describe_object(classid, objid, 0) FROM pg_depend
+                   WHERE refobjid IN ('public'::regnamespace, 'inbox'::regnamespace)";
+    let before = lines(&database, objects);
+
+    let remove = recipe(
+        include_str!("../../../docs/administration.md"),
+        "DO $remove$",
+    );
+    database.execute(&format!("SET search_path = public; {INBOX_SQL}"));
+    database.execute(&format!("SET search_path = public, inbox; {remove}"));
+
+    assert_same(&lines(&database, objects), &before, "objects");
+    assert!(
+        !database.value::<bool>("SELECT inbox.inbox_put('billing', 'm', payload_text => '{}')")
+    );
 }
 
 #[test]
