@@ -9,7 +9,7 @@ use crate::{
     driver::Driver, error::Error, message::InstanceNumber, processing::transaction::Transaction,
 };
 
-/// What [`Consumer::begin`](crate::Consumer::begin) returns.
+/// What `Consumer::begin` returns.
 #[must_use]
 #[derive(Debug)]
 pub enum Begun<'c, D: Driver> {
@@ -73,7 +73,7 @@ pub struct Outcome {
     /// Why the message waits or is a dead letter, in words.
     pub reason: Option<String>,
     /// The message's sequence instance, if it has messages that are ready. Pass it to
-    /// [`Consumer::next`](crate::Consumer::next), unless you have passed a handler.
+    /// `Consumer::next`, unless you have passed a handler.
     pub released: Option<InstanceNumber>,
 }
 
@@ -118,7 +118,7 @@ pub enum Status {
     /// The message has failed too often, or is invalid. It is a dead letter.
     DeadLetter,
     /// The message is a duplicate, or the inbox has stored it.
-    /// [`Consumer::new`](crate::Consumer::new) reports this for `Duplicate`, `Buffered` and `Rejected`.
+    /// `Consumer::new` reports this for `Duplicate`, `Buffered` and `Rejected`.
     NotTaken,
     /// The inbox has stored the message for later, without using an attempt: the handler has
     /// [postponed](crate::Message::postponed) it, or its take has failed, as at a timeout.
@@ -133,8 +133,7 @@ pub struct Swept {
     pub processed: usize,
     /// Messages whose handler failed. The inbox retries them, or they are dead letters.
     pub failed: usize,
-    /// Whether the call has reached the [`drain_limit`](crate::Consumer::drain_limit), so that more
-    /// messages may be due.
+    /// Whether the call has reached `Consumer::drain_limit`, so that more messages may be due.
     pub more: bool,
 }
 
