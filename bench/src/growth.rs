@@ -79,9 +79,10 @@ fn row(server: &Server, millions: i64, id: &str) -> anyhow::Result<String> {
     let (table_wal, table) = new_claims(&server, &mut session, insert)?;
     let found = [
         time_of(&mut session, "NOT inbox_claim('billing', 'known ' || n)")?,
+        // The planner would turn EXISTS into a hash join, which reads the whole table instead of looking up each id.
         time_of(
             &mut session,
-            "EXISTS (SELECT FROM one_table WHERE consumer = 'billing' AND message_id = 'known ' || n)",
+            "(SELECT true FROM one_table WHERE consumer = 'billing' AND message_id = 'known ' || n)",
         )?,
     ];
     Ok(format!(
