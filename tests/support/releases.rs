@@ -1,12 +1,12 @@
 //! The released versions, from which every later one can be upgraded.
 
 /// The versions of the extension.
-pub const RELEASED: [&str; 9] = [
-    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0",
+pub const RELEASED: [&str; 10] = [
+    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
 ];
 
 /// Their `inbox.sql`, which exists since 0.3.0. `../build.rs` restores these files from their patches.
-pub const RELEASED_INBOX_SQL: [&str; 7] = [
+pub const RELEASED_INBOX_SQL: [&str; 8] = [
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.3.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.4.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.5.0.sql")),
@@ -14,6 +14,7 @@ pub const RELEASED_INBOX_SQL: [&str; 7] = [
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.7.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.8.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.9.0.sql")),
+    include_str!(concat!(env!("OUT_DIR"), "/inbox--0.10.0.sql")),
 ];
 
 /// Returns the oldest and the last of these releases in `make test` and `make test-more`, and otherwise all. Those between

@@ -1,0 +1,12300 @@
+-- Operators and types come from pg_catalog, whatever the schema of the extension contains.
+SET LOCAL search_path TO pg_catalog, pg_temp;
+
+-- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares
+-- with this.
+DO $$
+BEGIN
+    PERFORM set_config('inbox_install.snapshot', coalesce(jsonb_agg(o), '[]')::text, true)
+    FROM (
+        SELECT p.tableoid, p.oid, p.proname, NULL::name, p.proowner, p.proacl::text
+        FROM pg_proc p WHERE p.pronamespace = '@extschema@'::regnamespace
+        UNION ALL
+        SELECT c.tableoid, c.oid, c.relname, a.name, c.relowner, a.acl::text
+        FROM pg_class c
+        CROSS JOIN LATERAL (
+            SELECT NULL::name, c.relacl
+            UNION ALL
+            SELECT t.attname, t.attacl FROM pg_attribute t WHERE t.attrelid = c.oid AND t.attnum > 0) AS a (name, acl)
+        WHERE c.relnamespace = '@extschema@'::regnamespace AND c.relkind IN ('r', 'v', 'S')
+    ) AS o (catalog, id, name, column_name, owner, acl);
+END $$;
+-- Every function and procedure of the inbox. scripts/internals.awk adds the internal ones, except those of the owner.
+-- A test fails if this list and the catalog differ.
+--
+--     access     who may call it. An operator may also call those of consumers and monitors; "any" is all three.
+--     edition    where it exists. "uncompiled" is inbox.sql, and the extension in a database that is not in UTF-8.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_functions()
+RETURNS TABLE (signature text, audience text, access text, edition text)
+LANGUAGE sql IMMUTABLE AS $$
+SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
+    ('public', 'any', 'both', ARRAY[
+        'inbox_lookup(text, text)',
+        'inbox_lookup(text, uuid)']),
+    ('public', 'consumer', 'both', ARRAY[
+        'inbox_annotate(text, text, jsonb)',
+        'inbox_annotate(text, uuid, jsonb)',
+        'inbox_claim(text, text)',
+        'inbox_claim(text, text, bigint)',
+        'inbox_claim(text, uuid)',
+        'inbox_claim(text, uuid, bigint)',
+        'inbox_claim_batch(text, text[])',
+        'inbox_done()',
+        'inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint)',
+        'inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint)',
+        'inbox_fail_attempt(text, text, text, bytea, text, text, bigint, bytea, jsonb, integer, interval)',
+        'inbox_fail_message(bigint, text, interval)',
+        'inbox_next(bigint, text[])',
+        'inbox_poll(text, integer, interval, integer, interval, text[], integer)',
+        'inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_postpone(text, text, uuid, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_postpone(text, uuid, text, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_postpone(text, uuid, uuid, bytea, interval, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_put_batch(text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])',
+        'inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean)',
+        'inbox_receive_batch(text[], text[], text[], bytea[], bytea[], jsonb[], bigint[])',
+        'inbox_record_failure(text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_record_failure(text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_record_failure(text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_record_failure(text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, '
+        'text)',
+        'inbox_sequence(text, text)',
+        'inbox_sequence(text, uuid)',
+        'inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text)',
+        'inbox_take_batch(text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])',
+        'inbox_try_claim(text, text)',
+        'inbox_try_claim(text, text, bigint)',
+        'inbox_try_claim(text, uuid)',
+        'inbox_try_claim(text, uuid, bigint)']),
+    ('public', 'monitor', 'both', ARRAY[
+        'inbox_check()',
+        'inbox_metrics()']),
+    ('public', 'monitor', 'extension', ARRAY[
+        'inbox_stat_counters(boolean)',
+        'inbox_status()']),
+    ('public', 'operator', 'both', ARRAY[
+        'inbox_close(bigint)',
+        'inbox_declare_sequence(text, interval, jsonb, text, text, timestamp with time zone, interval)',
+        'inbox_drop_sequence(text)',
+        'inbox_force(bigint)',
+        'inbox_force_all(bigint)',
+        'inbox_housekeeping(integer)',
+        'inbox_pause(text)',
+        'inbox_release(text, text)',
+        'inbox_release(text, uuid)',
+        'inbox_resume(text)',
+        'inbox_retry(bigint)',
+        'inbox_run_housekeeping(interval)',
+        'inbox_skip(bigint)',
+        'inbox_skip_gap(bigint)']),
+    ('public', 'owner', 'both', ARRAY[
+        'inbox_grant(name, text)',
+        'inbox_reset()']),
+    ('public', 'owner', 'extension', ARRAY[
+        'inbox_stat_reset(boolean)']),
+    ('public', 'owner', 'standalone', ARRAY[
+        'inbox_version()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_other_types(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_look_up(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotated_type(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_suspects()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_require_read_committed()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_refuse_to_strand(sequence_type, sequence_type)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_check_declaration(text, interval, jsonb, text, text, interval)']),
+    ('internal', 'operator', 'both', ARRAY[
+        '_inbox_write_declaration(sequence_type, sequence_type, sequence_message_type[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remember_types(text, sequence_type, sequence_type)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_forget_types()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_is_replica()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_housekeeping_deadline(interval)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_flags()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_count_strings(jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_bad_messages(text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_predecessors(jsonb, text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_read_type(text, jsonb)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_check_order(sequence_message_type[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_read_types(text, jsonb)']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_message_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_instance_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_claim_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_status_samples()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_snapshot_samples()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_start_over(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_retry_plain(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_has_reused_id(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_warn_of_reused_id(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_force(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_status()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_text(text, text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_limit(text, bigint, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_content(bytea, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_shorten(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_key(text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_valid_key(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_invalid(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_count(text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_batch_size(text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_delay(text, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_keeps_snapshot()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_set_lock_timeout(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_default_settings()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_setting(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_replace_setting()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_await_standby()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_tables()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_row_security()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_run(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rows_in_runs(inbox_claim_ring)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_problems()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_table_locks()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_gate_holders()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_has_readers(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_gate_adapts()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_statement_timeout()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_gate_timeout(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_unique_key(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_candidates(integer[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_names(integer[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_begin()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_input(inbox_claim_run, bigint, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_merge_runs(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_portable_bytes(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hash(uuid, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_prefix(bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_page(bytea, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_fingerprint(bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_page_has(bytea, bytea, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_search_run(integer, bigint, bytea[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_packed(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_packed(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_keep_claim(text, text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_return_packed(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_full(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_packing_is_due(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_count_oldest(inbox_claim_ring, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_pack_claims(inbox_claim_ring, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_packing_is_complete(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_pack(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stream(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stream_retention(text, text[], interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_retention()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_longest_retention()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_enter_ring()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_plain_claim(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claim(text, text, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_sealed(text, text[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_plain_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_new_claims(text, text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_has(text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_update_plain_claim(text, text, timestamp with time zone, integer, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delete_plain_claim(text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_ring()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_next_rotation(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_has_kept_claims(timestamp with time zone)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_may_rotate(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_old_runs(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_rotate(inbox_claim_ring)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_empty_chosen(inbox_claim_ring, boolean, inbox_claim_run[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_empty_tables(integer, text[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remove_kept_claims(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ready_runs()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_free_runs()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_lock_table(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_empty_table(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_allocate_run()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_page_size()']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_run_names(text[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_write_pages(integer, bigint, bytea[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_expired(timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lacks_claims(inbox_claim_run)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_is_intact(inbox_claim_run, bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_snapshot(regclass[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_is_visible_to_all(xid, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stream_name(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stream_name(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_type_of(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_names_of(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_consumer(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_use_ring(text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_name(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claiming_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_claimed(sequence_type, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reserve_names(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_bind_to_type(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_sequenced_claim(sequence_type, text, text, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_claim(sequence_type, text, text, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_insert_stream_claim(text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delete_claim(sequence_type, text, text, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_forget_claim(sequence_type, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_in_ring(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ring_attributes(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_renew_claims(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_renew_old_claims(text, text[], timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_mark_processed(sequence_type, text, text, timestamp with time zone, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_remember_attempts(text, text, boolean, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_annotate_claim(text, text, boolean, jsonb, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_mark_skipped(text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_own_write(xid)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_own_claim(sequence_type, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_claims(text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_packed_claims(text, text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_give_back_claims()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_sorted(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_in_table(sequence_type, text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_types_in(text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_are_claimed(sequence_type, text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_any_is_known_as(text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_insert_claims(sequence_type, text[], text[], bigint[], integer[], text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_mark_all_processed(sequence_type, text, text[], timestamp with time zone)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_expire_claim_range(text, text, timestamp with time zone, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_expire_stream_claims(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_guard_commit(boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_as_text(bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_fast_find(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_stored(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stores(bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_processed_types(bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_be_complete(bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_read_parameter(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_count(text, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_begin_waits(text, text, text[], text[], text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_end_waits()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_no_payload()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_no_payload_text()']),
+    ('internal', 'any', 'extension', ARRAY['_inbox_check_dump(regclass)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_write_filter()']),
+    ('internal', 'monitor', 'both', ARRAY['_inbox_library_samples()']),
+    ('internal', 'operator', 'extension', ARRAY['_inbox_work()']),
+    ('internal', 'operator', 'extension', ARRAY['_inbox_note_worker_error(text)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_replace_first_generation()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_plain(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_out_of_line(sequence_type, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_sequenced(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_batch(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_warn_of_missing_context(text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail(sequence_type, sequence_instance, sequenced_message, bytea, text, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_catch_up(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_first(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_plain(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_hand_out(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sweep(text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_declaration_for(text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_receive_nowait(text, text, text, bytea, bytea, jsonb, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_arrival_claim(sequence_type, sequence_instance, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_arrival_reclaim(sequence_type, sequence_instance, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_claim_then_decide(sequence_type, sequence_instance, text, sequenced_message, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_decide_then_claim(sequence_type, sequence_instance, text, sequenced_message, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit(sequence_type, sequence_instance, text, sequenced_message, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_describe_duplicate(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_in_line(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_end_of_line(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_neighbours(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_later_retry(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sort_dead_letters(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rejoin_line(sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_line(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_line(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_is_complete(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_arrival_plan(sequence_type, bigint[], integer[], boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_instances(text, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_batch(sequence_type, text[], bigint[], integer[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_lock_batch(sequence_type, text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_update_instances(sequence_type, bigint[], bigint[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_claim_all(sequence_type, text[], text[], text[], text[], bigint[], integer[], text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_find_runs(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out_records(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_hand_out_batch(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_insert_records(text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[], text[], big'
+        'int[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_accept_batch(sequence_type, text[], text[], bigint[], text[], bytea[], bytea[], jsonb[], integer[]'
+        ', text[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_condition_holds(jsonb, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_missing_types(bigint, jsonb, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_have_line(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_of_type(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_blocker(sequence_type, bigint, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_follow_stored(sequence_type, bigint, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_releasable(sequence_type, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_are_complete(sequence_type, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_wait_for(sequence_type, bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_plan(sequence_type, bigint[], text[], integer[], boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_runs(sequence_type, bigint[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_conditions_completed(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_undeclared(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_declarations()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_declaration(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_untyped(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_sequence_of(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_type(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_recording(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_positions(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_uses_lines(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_open_line(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_follows_stored(sequence_type, sequence_instance, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ended_reason(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decide(sequence_type, sequence_instance, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_place_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_place_is_free(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_releasable(sequence_type, sequence_instance, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_complete(sequence_type, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_waits_for(bigint, text[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_skip_may_release(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reject_waiting(sequence_type, bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_release_successors(sequence_type, sequence_instance, bigint, boolean)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_reconsider(sequence_type, sequence_instance)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_end_instance(sequence_type, bigint, text, boolean, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_plan_batch(sequence_type, bigint[], text[], bigint[], integer[], boolean, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_completed_by_batch(sequence_type, bigint[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_remove_leftovers(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_removable_instances(bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_keep_streams(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_end_overdue_instances(integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_expire_messages(integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_backing_off(bigint)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_find_behind_lines(sequence_type, bigint[], text[], text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_store_incoming(sequence_type, text[], text[], text[], text[], bigint[], bigint[], text[], bytea[],'
+        ' bytea[], jsonb[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_batch(sequence_type, bigint[], bigint[], text[], bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_settle(sequence_type, bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_backing_off(sequence_type, bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_some(sequence_type, text[], text[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_no_instance(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_instance(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_given_instance(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_instance_expiry(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_position(sequence_type)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_create_instance(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_context(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_lock_context(sequence_type, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_create_instances(sequence_type, text[], bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_old_instance(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_was_cut_off(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reopen(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_close_instances(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_by_instance(bigint[], integer[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_message_has_passed(bigint)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_store_decided(sequence_type, sequence_instance, sequenced_message, bytea, boolean, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_accept(sequence_type, sequence_instance, sequenced_message, bytea, text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_first_incoming(bigint, integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle(sequence_type, sequence_instance, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_settle_few(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_requeue(sequence_type, sequence_instance, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_retries(bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_requeue_all(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_try_requeue(sequence_type, bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_hand_out(sequence_type, sequence_instance, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_processed_here(text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_write_failure(sequence_type, sequence_instance, sequenced_message, bytea, boolean, sequenced_messa'
+        'ge)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_open_message(bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_dead(text, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_due_types(text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_unfinished(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_notify(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_promote_heads(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_mark_ready(bigint[], bigint[], boolean, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_end_lease(bigint, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_position(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_position(text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decode_ranges(bigint[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_encode_ranges(int8multirange)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_start(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_save_start(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_position_conflict(sequence_type, sequence_instance, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_position_of_failure(sequence_type, sequence_instance, sequenced_message, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_may_lack_position(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_reuses_id(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_reused_id(text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_duplicate(sequence_type, text, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_advance(sequence_type, sequence_instance, bigint, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_releasable(sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_follows_stored(sequence_type, sequence_instance, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_is_complete(sequence_type, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_waits_for(bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_end_of_gap(sequence_type, sequence_instance)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_position_plan(bigint[], bigint[], integer[], boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_new_message(text, text, bigint, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_without_content(sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_size(bytea, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_find_message(text, text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_storing_instance(text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_store_message(sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_error_entry(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_probe_record(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_resolve_failure(text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_stored(sequence_type, sequenced_message)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_passed_types(bigint, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_parallel(text, anyarray, integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_valid_messages(sequence_type, text[], text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_any_changes_context(text[], text[], text[], integer[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_classify_batch(sequence_type, text[], text[], text[], integer[], integer[], text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_contexts(sequence_type, text, text[], text[], text[], bigint[], integer[], integer[], integer'
+        '[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_decline_all(sequence_type, text[], integer[], text, boolean[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_run_batch(sequence_type, text, text[], text[], text[], text[], bigint[], text[], bytea[], bytea[],'
+        ' jsonb[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_rest_of_batch(boolean[], text[], text[], text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_deliver_batch(text, text, text[], text[], bytea[], text[], bigint[], bytea[], jsonb[], text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_probe_names(text[], text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_confirm_claim(sequence_type, text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_delivery(sequence_type, bigint, text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_admit_plain(text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_failed_meanwhile()']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_put_incoming(sequence_type, bigint, text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_to_context(text, sequence_type, sequence_instance, text, sequenced_message, bytea, text[], b'
+        'oolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_delivery(text, sequence_type, text, sequenced_message, bytea, text[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_admit_screened(text, sequence_type, text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_in_turn(bigint, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_was_payload_passed(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_has_payload(bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_no_payload()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_payload(bytea, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_consumer_declaration(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_message_type(boolean, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_delivery(sequence_type, text, text, text, text, bigint, bytea, jsonb)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_substitute_id(text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_substitute_id(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_current_claim_names(boolean, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_claim_names(sequence_type, text, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_due_messages(text, text[], text[], text[], text[], bigint, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_lock_due(bigint[], bigint[], boolean, integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_heads(sequence_type, text, text[], text[], text[], integer, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_retry_policy(integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_backoff(integer, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_claimed(sequence_type, sequence_instance, sequenced_message, bytea, boolean, text, integer, i'
+        'nterval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_keep_invalid(sequence_type, text, text, sequenced_message, bytea, text[], text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_stored(bigint, text, sequenced_message, bytea, text, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_fail_delivery(sequence_type, text, text, sequenced_message, bytea, text, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_general_path(text, sequence_type, text, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_raise_not_done()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_guarded()']),
+    ('internal', 'any', 'both', ARRAY['_inbox_take_head(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_plain(text, sequence_type, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_arrival(sequence_type, text, sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_ordinary_position(sequence_type, bigint, text, sequenced_message, bytea, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_in_order(text, sequence_type, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_ordinary_path(text, sequence_type, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_paused(text)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_runs(sequence_type, bigint[], integer)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease_runs(sequence_type, text, text[], text[], integer, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease(sequence_type, text, text[], integer, integer, interval, integer, interval)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_stored_copy(text, text[], text, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_resend(bigint, bytea)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_bind_id(sequence_type, text, text, text)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_sort_out_duplicate(text, sequence_type, text, sequenced_message, boolean, text[], boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_check_identity(sequence_type, text, sequenced_message, boolean, boolean)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_check_fit(sequence_type, sequenced_message, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_screen(text, sequence_type, text, text, sequenced_message, bytea, text[])']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lock_suspect(sequence_type, text, text[], text[], integer, interval, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_is_yielding(bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_note_yield(bigint, interval, boolean)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_lease_suspect(sequence_type, text, text[], text[], bigint, interval, timestamp with time zone)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_answer(boolean, text, text, bigint)']),
+    ('internal', 'any', 'both', ARRAY['_inbox_deliver(text, sequence_type, text, text, sequenced_message, bytea)']),
+    ('internal', 'any', 'both', ARRAY[
+        '_inbox_take_message(text, text, text, bytea, text, bigint, bytea, jsonb, text)']),
+    ('internal', 'any', 'uncompiled', ARRAY['_inbox_try_claim(text, text, bigint)']),
+    ('internal', 'owner', 'both', ARRAY[
+        '_inbox_close_new_objects()',
+        '_inbox_comment_columns(text, text, text[])',
+        '_inbox_drop_internals(oid[])',
+        '_inbox_former_objects()',
+        '_inbox_functions()',
+        '_inbox_grant_statement(oid, text, text, boolean)',
+        '_inbox_grantee(oid)',
+        '_inbox_grants()',
+        '_inbox_missing_grants()',
+        '_inbox_objects()',
+        '_inbox_privileges(text)',
+        '_inbox_read_lasting_parameter(text)',
+        '_inbox_relation_privileges()',
+        '_inbox_relations()',
+        '_inbox_schema()',
+        '_inbox_warn_of_default_privileges()']),
+    ('internal', 'owner', 'extension', ARRAY[
+        '_inbox_run_outside_script(cstring)'])
+) AS l (audience, access, edition, signatures)
+$$;
+-- Every table, view and sequence of the inbox, and the privileges on them. A test fails if one is missing.
+
+-- inbox_reset() empties the tables that hold "state". A view holds "nothing", and a sequence "ids".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_relations() RETURNS TABLE (name text, edition text, holds text)
+LANGUAGE sql IMMUTABLE AS $$
+SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
+    ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
+    ('both', 'state',
+        '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, '
+        '_inbox_expiry_cursor}'),
+    ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
+    ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
+    ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
+    ('both', 'ids', '{sequence_instance_id_seq, sequenced_message_id_seq, _inbox_last_take_seq}'),
+    ('both', 'nothing', '{inbox_claims, inbox_dead_letters, inbox_messages, inbox_sequences, _inbox_plain_claim}'),
+    ('both', 'nothing',
+        '{inbox_consumers, _inbox_stream_claim, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed}'),
+    ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
+    ('both', 'nothing', '{inbox_settings}'),
+    ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
+    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type}'),
+    ('extension', 'state', '{_inbox_filter}'),
+    ('extension', 'nothing', '{buffered_message, inbox_stat}')
+) AS l (edition, holds, names)
+$$;
+
+-- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege
+-- if its relation or column is new. If a version adds a privilege on an older relation, added_with names an object of
+-- that version.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_relation_privileges()
+RETURNS TABLE (access text, privilege text, name text, column_name text, added_with text)
+LANGUAGE sql IMMUTABLE AS $$
+WITH packed (tables) AS (SELECT ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19)))
+SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
+    ('any', 'SELECT',
+        '{inbox_setting, sequence_type, sequence_message_type, sequence_instance, sequential_inbox_idempotence,
+        inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring, inbox_claim_run, inbox_claim_returned,
+        inbox_claim_kept,
+        sequence_former_type, _inbox_line, _inbox_run_end, _inbox_claim, _inbox_processed, _inbox_retained,
+        _inbox_plain_claim}', NULL),
+    ('any', 'SELECT', '{inbox_claims}', 'inbox_check'),
+    ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
+        NULL),
+    ('any', 'SELECT', '{_inbox_retries_by_time, _inbox_incoming_by_type}', NULL),
+    ('any', 'SELECT', (TABLE packed), NULL),
+
+    ('monitor', 'SELECT',
+        '{inbox_dead_letters, inbox_sequences, inbox_messages, inbox_settings, inbox_stat, inbox_worker_status,
+        inbox_housekeeping_status, inbox_consumers}', NULL),
+
+    ('consumer', 'SELECT', '{buffered_message}', NULL),
+    ('consumer', 'SELECT UPDATE', '{_inbox_last_take_seq}', NULL),
+    ('consumer', 'UPDATE', '{inbox_claim_ring}', 'inbox_check'),     -- for LOCK TABLE
+    ('consumer', 'INSERT UPDATE', '{sequence_instance}', NULL),
+    ('consumer', 'SELECT INSERT UPDATE DELETE', '{sequenced_message, sequential_inbox_idempotence}', 'inbox_check'),
+    ('consumer', 'INSERT UPDATE DELETE',
+        '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept, inbox_claim_returned}', NULL),
+
+    ('operator', 'INSERT UPDATE DELETE',
+        '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
+    ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'inbox_paused_consumer'),
+    ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
+    ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
+    ('operator', 'DELETE', '{sequence_instance}', NULL),
+    ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
+    ('operator', 'TRUNCATE', '{inbox_claim_0, inbox_claim_1, inbox_claim_2}', NULL),
+    ('operator', 'INSERT TRUNCATE', (TABLE packed), NULL),
+    ('operator', 'SELECT INSERT TRUNCATE', '{_inbox_filter}', NULL)
+) AS l (access, privileges, names, added_with), string_to_table(l.privileges, ' ') AS p (privilege),
+    unnest(l.names) AS n (name)
+UNION ALL
+SELECT 'consumer', 'UPDATE', 'sequence_type', 'declared_at', 'inbox_check'     -- for FOR SHARE
+UNION ALL     -- everything but payloads, keys and headers
+SELECT 'monitor', 'SELECT', 'sequenced_message',
+    unnest('{id, message_type, idempotence_id, sequence_instance_id, position, state,
+    rejected, attempts, last_error, errors, next_attempt_at, created_at, state_changed_at, rejected_because,
+    forgiven_attempts, label,
+    is_tombstone, invalid, leased_until, leased_alone}'::text[]), NULL
+$$;
+-- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left
+-- alone.
+
+-- The name of the schema only appears in front of a dot, where the documented way to rename it finds it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_schema() RETURNS regnamespace
+LANGUAGE sql STABLE AS $$
+    SELECT p.pronamespace::regnamespace FROM pg_proc p WHERE p.oid = to_regprocedure('@extschema@._inbox_schema()')
+$$;
+
+-- "kind" and "identity" are what ALTER and DROP expect, and "target" is what GRANT expects.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_objects()
+RETURNS TABLE (catalog oid, id oid, name name, kind text, identity text, target text, owner oid, acl aclitem[],
+    edition text, access text, is_internal boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT p.tableoid, p.oid, p.proname, k.kind, p.oid::regprocedure::text,
+        format('%s %s', k.kind, p.oid::regprocedure),
+        p.proowner, p.proacl, f.edition, f.access, f.audience = 'internal'
+    FROM @extschema@._inbox_functions() f
+    JOIN pg_proc p ON p.proname = split_part(f.signature, '(', 1)::name
+        AND p.pronamespace = (SELECT @extschema@._inbox_schema())
+        AND f.signature = format('%s(%s)', p.proname, replace(oidvectortypes(p.proargtypes), '@extschema@.', ''))
+    CROSS JOIN LATERAL (SELECT CASE p.prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END) AS k (kind)
+    UNION ALL
+    SELECT c.tableoid, c.oid, c.relname, CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END,
+        c.oid::regclass::text, CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || c.oid::regclass::text,
+        c.relowner, c.relacl, r.edition, NULL, false
+    FROM @extschema@._inbox_relations() r
+    JOIN pg_class c ON c.relname = r.name::name AND c.relnamespace = (SELECT @extschema@._inbox_schema())
+        AND c.relkind::text = CASE r.holds WHEN 'nothing' THEN 'v' WHEN 'ids' THEN 'S' ELSE 'r' END
+    WHERE r.edition = 'both'
+        OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
+$$;
+
+-- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
+-- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
+-- rest. A call that has waited for the upgrade goes on in its old body. If that would be wrong with the new version of
+-- an internal function, give it a new name, so that the call fails and is repeated.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    unused text;
+BEGIN
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regprocedure has quoted the names
+    keep := keep || ARRAY['@extschema@._inbox_functions()', '@extschema@._inbox_relations()',
+        '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
+        '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
+    LOOP
+        -- Those of every version have this comment, unless the inbox was restored without any.
+        SELECT string_agg(p.oid::regprocedure::text, ', ') INTO unused
+        FROM pg_proc p
+        WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_' AND p.oid <> ALL (keep)
+          AND (obj_description(p.oid, 'pg_proc') = 'internal'
+              OR obj_description(to_regclass('@extschema@.sequenced_message'), 'pg_class') IS NULL)
+          AND NOT EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid);
+        EXIT WHEN unused IS NULL;
+        EXECUTE 'DROP ROUTINE ' || unused;
+    END LOOP;
+END $$;
+-- The tables of the inbox.
+--
+-- Two rows hold the state of a message: its claim, and its record in sequenced_message.
+--
+--     claim           record             the message
+--     -------------   ----------------   --------------------------------------------------------
+--     none            none               is unknown, or its claim was given back
+--     not processed   none               was claimed with inbox_claim()
+--     not processed   WAITING or READY   waits for its predecessors, or for a consumer
+--     not processed   INCOMING           was stored without its instance's lock, and has no place yet
+--     processed       none               was processed
+--     processed       SKIPPED            was skipped by an operator. Either row can expire first
+--     none            FAILED             is a dead letter, or will be retried at next_attempt_at
+--
+-- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
+-- out. A claim without a record means that the message is processed.
+--
+-- Nothing else is ever committed. inbox_check() finds every other combination. These rules prevent them:
+--
+--   * Locks are taken in this order: sequence instance, claim, record.
+--   * If two transactions want the same message, the unique key of the claims decides. So a function that
+--     retries, skips or fails a message takes its claim first, and reads the record after that. Only a READY
+--     message of a plain consumer, which has a claim and no instance, belongs to whoever locks its record.
+--   * The winner of a claim deletes the FAILED record of the message. So a failure cannot come back after a resend.
+--
+-- All SQL files follow these conventions:
+--
+--   * The script may run again on an existing installation. That is how an installation is upgraded.
+--   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
+--   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
+--     without an alias is a parameter or a variable.
+--   * A value has one name in all internal functions; sql/README.md lists them. A header explains the others.
+--   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
+--     A public function therefore declares them again with the default collation, or names that in each call.
+--   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
+--     rewrite the table.
+--   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
+--     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON
+--     CONFLICT, its FOUND is wrong. A query cannot pass a whole row of a table to a function.
+
+-- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression
+-- again in every statement that writes.
+DO $$
+BEGIN
+    CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
+    CREATE DOMAIN @extschema@._inbox_message_state AS text COLLATE "C"
+        CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED', 'INCOMING'));
+EXCEPTION
+    WHEN duplicate_object THEN NULL;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (
+        SELECT FROM pg_constraint c
+        WHERE c.contypid = '@extschema@._inbox_message_state'::regtype AND pg_get_constraintdef(c.oid) ~ 'INCOMING')
+    THEN
+        ALTER DOMAIN @extschema@._inbox_message_state DROP CONSTRAINT _inbox_message_state_check;
+        ALTER DOMAIN @extschema@._inbox_message_state ADD CONSTRAINT _inbox_message_state_check
+            CHECK (VALUE IN ('WAITING', 'READY', 'FAILED', 'SKIPPED', 'INCOMING'));
+    END IF;
+END $$;
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
+    name            text COLLATE "C" PRIMARY KEY,
+    retention       interval NOT NULL,
+    ordering        text COLLATE "C" NOT NULL DEFAULT 'conditions',
+    on_failure      text COLLATE "C" NOT NULL DEFAULT 'block' CHECK (on_failure = 'block' OR on_failure = 'skip'),
+    recording_until timestamptz,
+    expiry_grace    interval NOT NULL DEFAULT '0',
+    declared_at     timestamptz NOT NULL DEFAULT clock_timestamp(),
+    messages        jsonb NOT NULL,
+    required_types  text[] COLLATE "C" NOT NULL
+);
+ALTER TABLE @extschema@.sequence_type
+    ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
+    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT IF EXISTS sequence_type_ordering_check;
+ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
+    CHECK (ordering IN ('conditions', 'position', 'arrival'));
+COMMENT ON COLUMN @extschema@.sequence_type.options IS
+    'the options of its ordering that messages uses, such as keepOrder';
+COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
+    'conditions ordering: one of its types belonged to a stream, whose claims still count';
+COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
+COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
+COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
+COMMENT ON COLUMN @extschema@.sequence_type.ordering IS
+    'conditions (release conditions), position (1, 2, 3 ... without gaps) or arrival (only failures hold messages '
+    'back)';
+COMMENT ON COLUMN @extschema@.sequence_type.on_failure IS
+    'block: successors wait for a failed message; skip: they do not';
+COMMENT ON COLUMN @extschema@.sequence_type.recording_until IS 'until then, no message waits; may be NULL';
+COMMENT ON COLUMN @extschema@.sequence_type.expiry_grace IS 'how long after its retain_until an open instance expires';
+COMMENT ON COLUMN @extschema@.sequence_type.declared_at IS 'when the declaration was last changed';
+COMMENT ON COLUMN @extschema@.sequence_type.messages IS 'the message types, as they were declared';
+COMMENT ON COLUMN @extschema@.sequence_type.required_types IS
+    'the types that make an instance complete: all that are not optional; with position ordering, one of the final '
+    'types';
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_message_type (
+    message_type      text COLLATE "C" PRIMARY KEY,
+    sequence_name     text COLLATE "C" NOT NULL REFERENCES @extschema@.sequence_type ON DELETE CASCADE,
+    release_condition jsonb,
+    predecessors      text[] COLLATE "C" NOT NULL DEFAULT '{}'
+);
+CREATE INDEX IF NOT EXISTS sequence_message_type_sequence_name ON @extschema@.sequence_message_type (sequence_name);
+COMMENT ON TABLE @extschema@.sequence_message_type IS 'Message types of the declared sequences';
+COMMENT ON COLUMN @extschema@.sequence_message_type.message_type IS
+    'the message type; it belongs to one sequence at most';
+COMMENT ON COLUMN @extschema@.sequence_message_type.sequence_name IS 'the sequence that it belongs to';
+COMMENT ON COLUMN @extschema@.sequence_message_type.release_condition IS 'what must be processed before; NULL: nothing';
+COMMENT ON COLUMN @extschema@.sequence_message_type.predecessors IS
+    'all message types that the release condition names';
+COMMENT ON INDEX @extschema@.sequence_message_type_sequence_name IS 'finds the message types of a sequence';
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_former_type (
+    sequence_name text COLLATE "C" NOT NULL,
+    message_type  text COLLATE "C" NOT NULL,
+    for_all_types boolean NOT NULL,
+    was_stream    boolean NOT NULL,
+    PRIMARY KEY (sequence_name, message_type)
+);
+ALTER TABLE @extschema@.sequence_former_type
+    ADD COLUMN IF NOT EXISTS noted_at timestamptz NOT NULL DEFAULT now(),
+    ADD COLUMN IF NOT EXISTS retention interval;
+COMMENT ON COLUMN @extschema@.sequence_former_type.noted_at IS
+    'since when no claim is made under it; infinity until housekeeping finds no stored message of this type';
+COMMENT ON COLUMN @extschema@.sequence_former_type.retention IS 'how long the ring keeps the claims of this stream';
+COMMENT ON TABLE @extschema@.sequence_former_type IS
+    'Message types of earlier declarations, so that a redeclaration does not make known ids new';
+COMMENT ON COLUMN @extschema@.sequence_former_type.sequence_name IS 'the sequence, which may have been dropped';
+COMMENT ON COLUMN @extschema@.sequence_former_type.message_type IS 'the type under which it has claimed messages';
+COMMENT ON COLUMN @extschema@.sequence_former_type.for_all_types IS
+    'it had no types, and claimed all messages under its own name';
+COMMENT ON COLUMN @extschema@.sequence_former_type.was_stream IS 'the ring may have its claims';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_paused_consumer (
+    consumer  text COLLATE "C" PRIMARY KEY,
+    paused_at timestamptz NOT NULL DEFAULT clock_timestamp()
+);
+COMMENT ON TABLE @extschema@.inbox_paused_consumer IS 'Paused consumers, written by inbox_pause()';
+COMMENT ON COLUMN @extschema@.inbox_paused_consumer.consumer IS 'a plain consumer or a sequence';
+COMMENT ON COLUMN @extschema@.inbox_paused_consumer.paused_at IS 'since when it is paused';
+
+-- There is no foreign key to sequence_type, because then all new instances would lock the same row. The fill factor
+-- leaves room on the page for the UPDATE of every received message.
+CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
+    id                 bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    name               text COLLATE "C" NOT NULL,
+    context_id         text COLLATE "C" NOT NULL,
+    state              @extschema@._inbox_instance_state NOT NULL DEFAULT 'OPEN',
+    created_at         timestamptz NOT NULL DEFAULT clock_timestamp(),
+    closed_at          timestamptz,
+    retain_until       timestamptz NOT NULL,
+    closed_by_operator boolean NOT NULL DEFAULT false,
+    next_position      bigint,
+    processed_ahead    bigint[] NOT NULL DEFAULT '{}',
+    CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
+) WITH (fillfactor = 80);
+ALTER TABLE @extschema@.sequence_instance
+    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
+-- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
+-- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
+-- not imply the predicate.
+CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until)
+    WHERE state IS NOT NULL;
+DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
+COMMENT ON TABLE @extschema@.sequence_instance IS
+    'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
+COMMENT ON COLUMN @extschema@.sequence_instance.id IS 'the sequence_instance_id of claims and messages';
+COMMENT ON COLUMN @extschema@.sequence_instance.name IS 'name of the sequence';
+COMMENT ON COLUMN @extschema@.sequence_instance.context_id IS
+    'what the messages of this instance have in common, for example an order number';
+COMMENT ON COLUMN @extschema@.sequence_instance.state IS 'OPEN, CLOSED (complete, or closed by an operator) or EXPIRED';
+COMMENT ON COLUMN @extschema@.sequence_instance.created_at IS 'when the instance was created';
+COMMENT ON COLUMN @extschema@.sequence_instance.closed_at IS 'when it was closed, or when it expired';
+COMMENT ON COLUMN @extschema@.sequence_instance.retain_until IS
+    'an open instance expires after this time and the expiry_grace of its sequence';
+COMMENT ON COLUMN @extschema@.sequence_instance.closed_by_operator IS 'it was closed with inbox_close()';
+COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
+    'position ordering: the position that is processed next';
+COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
+    'position ordering: later positions that were forced and processed; {3,-5} are 3 to 5';
+COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
+    'position ordering: positions before next_position that were not processed';
+COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance: the odd numbers';
+COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
+    'finds the instances of a sequence that expire, or can be deleted, first';
+
+CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
+    message_type         text COLLATE "C" NOT NULL,
+    idempotence_id       text COLLATE "C" NOT NULL,
+    sequence_instance_id bigint NOT NULL REFERENCES @extschema@.sequence_instance ON DELETE CASCADE,
+    created_at           timestamptz NOT NULL DEFAULT clock_timestamp(),
+    processed_at         timestamptz,
+    attempts             integer,
+    CONSTRAINT sequential_inbox_idempotence_pkey PRIMARY KEY (message_type, idempotence_id)
+);
+ALTER TABLE @extschema@.sequential_inbox_idempotence ADD COLUMN IF NOT EXISTS attributes jsonb;
+CREATE INDEX IF NOT EXISTS sequential_inbox_idempotence_sequence_instance_id
+    ON @extschema@.sequential_inbox_idempotence (sequence_instance_id, message_type);
+COMMENT ON TABLE @extschema@.sequential_inbox_idempotence IS 'Claims of sequenced messages';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.message_type IS 'the message type';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.sequence_instance_id IS
+    'the sequence instance; the claim is kept as long as it';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.created_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.processed_at IS
+    'when the inbox handed it out or an operator skipped it; NULL: not yet';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attempts IS 'failures before this claim';
+COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attributes IS 'what inbox_annotate() stored';
+COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
+    'finds the processed message types of an instance';
+
+-- Where _inbox_expire_stream_claims() goes on. It is not dumped: without its row, a round starts again.
+CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
+    message_type   text COLLATE "C" PRIMARY KEY,
+    idempotence_id text COLLATE "C"
+);
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
+COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
+    'the last id that housekeeping has looked at; NULL: the round is complete';
+
+-- Messages that are not processed yet.
+CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
+    id                   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    message_type         text COLLATE "C" NOT NULL,
+    idempotence_id       text COLLATE "C" NOT NULL,
+    sequence_instance_id bigint REFERENCES @extschema@.sequence_instance ON DELETE CASCADE,
+    position             bigint,
+    state                @extschema@._inbox_message_state NOT NULL,
+    attempts             integer NOT NULL DEFAULT 0,
+    last_error           text,
+    next_attempt_at      timestamptz,
+    rejected             boolean NOT NULL DEFAULT false,
+    created_at           timestamptz NOT NULL DEFAULT clock_timestamp(),
+    state_changed_at     timestamptz NOT NULL DEFAULT clock_timestamp(),
+    payload              bytea,
+    message_key          bytea,
+    headers              jsonb
+);
+ALTER TABLE @extschema@.sequenced_message
+    ADD COLUMN IF NOT EXISTS errors jsonb NOT NULL DEFAULT '[]',
+    ADD COLUMN IF NOT EXISTS rejected_because text,
+    ADD COLUMN IF NOT EXISTS forgiven_attempts integer NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS label text COLLATE "C",
+    ADD COLUMN IF NOT EXISTS is_tombstone boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS invalid jsonb,
+    ADD COLUMN IF NOT EXISTS leased_until timestamptz,
+    ADD COLUMN IF NOT EXISTS leased_alone boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS conflicts integer NOT NULL DEFAULT 0,
+    ADD COLUMN IF NOT EXISTS arrival_id bigint,
+    ADD COLUMN IF NOT EXISTS yields_since timestamptz,
+    ADD COLUMN IF NOT EXISTS yields_until timestamptz;
+CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
+    ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
+CREATE INDEX IF NOT EXISTS sequenced_message_line
+    ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
+-- The next five belong to the views at the top of ordering/lines.sql.
+CREATE INDEX IF NOT EXISTS sequenced_message_queues ON @extschema@.sequenced_message (
+    coalesce(invalid ->> 'consumer', message_type), (sequence_instance_id IS NULL),
+    (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),
+    coalesce(leased_until, next_attempt_at), id)
+    WITH (fillfactor = 100)     -- a queue only grows at its end
+    WHERE next_attempt_at IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_order
+    ON @extschema@.sequenced_message (sequence_instance_id, position, id)
+        WHERE (state = 'FAILED' AND next_attempt_at IS NOT NULL) IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_retry_time
+    ON @extschema@.sequenced_message (sequence_instance_id, next_attempt_at)
+        WHERE (state <> 'FAILED' OR next_attempt_at IS NULL) IS FALSE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming_type
+    ON @extschema@.sequenced_message (message_type, sequence_instance_id) WHERE (state <> 'INCOMING') IS FALSE;
+CREATE INDEX IF NOT EXISTS sequenced_message_incoming
+    ON @extschema@.sequenced_message (sequence_instance_id, coalesce(arrival_id, id))
+        WHERE (state = 'INCOMING') IS TRUE;
+CREATE INDEX IF NOT EXISTS sequenced_message_leased
+    ON @extschema@.sequenced_message (sequence_instance_id, position)
+        WHERE leased_until IS NOT NULL AND sequence_instance_id IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_invalid
+    ON @extschema@.sequenced_message ((invalid ->> 'consumer') COLLATE "C", (next_attempt_at IS NULL))
+        WHERE invalid IS NOT NULL;
+CREATE INDEX IF NOT EXISTS sequenced_message_expiry ON @extschema@.sequenced_message (state_changed_at)
+    WHERE isfinite(state_changed_at)     -- keeps other queries from choosing this index
+      AND (state = 'FAILED' AND next_attempt_at IS NULL OR state = 'SKIPPED');
+DROP INDEX IF EXISTS @extschema@.sequenced_message_ended;     -- of 0.6.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_next_attempt_at;     -- of 0.3.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_instance;     -- of 0.5.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_due;
+DROP INDEX IF EXISTS @extschema@.sequenced_message_queue;     -- of 0.6.0
+DROP INDEX IF EXISTS @extschema@.sequenced_message_retries;
+COMMENT ON TABLE @extschema@.sequenced_message IS 'Messages that are not processed yet, with their payload';
+COMMENT ON COLUMN @extschema@.sequenced_message.id IS 'the message_id that inbox_receive() and inbox_next() return';
+COMMENT ON COLUMN @extschema@.sequenced_message.message_type IS 'the message type, or the name of a plain consumer';
+COMMENT ON COLUMN @extschema@.sequenced_message.idempotence_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.sequenced_message.sequence_instance_id IS
+    'the sequence instance; NULL: a message of a plain consumer';
+COMMENT ON COLUMN @extschema@.sequenced_message.position IS
+    'position ordering: the place in the instance, from 1; arrival ordering: the place in the line';
+COMMENT ON COLUMN @extschema@.sequenced_message.state IS 'INCOMING, WAITING, READY, FAILED or SKIPPED';
+COMMENT ON COLUMN @extschema@.sequenced_message.rejected IS 'FAILED, because its sequence does not accept it';
+COMMENT ON COLUMN @extschema@.sequenced_message.attempts IS 'failures so far';
+COMMENT ON COLUMN @extschema@.sequenced_message.last_error IS 'the newest failure, or why the message was rejected';
+COMMENT ON COLUMN @extschema@.sequenced_message.next_attempt_at IS
+    'from when it is due; NULL: it waits, is READY behind the head of its context, or has ended';
+COMMENT ON COLUMN @extschema@.sequenced_message.created_at IS 'when the message was stored';
+COMMENT ON COLUMN @extschema@.sequenced_message.state_changed_at IS 'when its state last changed';
+COMMENT ON COLUMN @extschema@.sequenced_message.payload IS 'the payload, as it was received';
+COMMENT ON COLUMN @extschema@.sequenced_message.message_key IS 'the message key, as it was received';
+COMMENT ON COLUMN @extschema@.sequenced_message.headers IS 'the headers';
+COMMENT ON COLUMN @extschema@.sequenced_message.errors IS
+    'the last 10 failures, the newest first: [{"at": time, "error": its first 2,000 characters}]';
+COMMENT ON COLUMN @extschema@.sequenced_message.rejected_because IS
+    'position_taken, position_unknown, instance_ended or type_undeclared; NULL if a version before 0.5.0 has rejected '
+    'it';
+COMMENT ON COLUMN @extschema@.sequenced_message.forgiven_attempts IS
+    'failures before an operator last retried it; they do not count against max_attempts';
+COMMENT ON COLUMN @extschema@.sequenced_message.label IS 'the type that was passed to inbox_take() or inbox_put()';
+COMMENT ON COLUMN @extschema@.sequenced_message.is_tombstone IS
+    'the payload is NULL because the message has none, not because it was left out';
+COMMENT ON COLUMN @extschema@.sequenced_message.invalid IS
+    'if it was invalid when it arrived: its consumer, id, context and position';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_until IS
+    'inbox_poll() does not return it again before this time; the lease of a WAITING message also covers those ahead '
+    'of it';
+COMMENT ON COLUMN @extschema@.sequenced_message.leased_alone IS
+    'it is delivered alone, and the expiry of its lease counts as a failure';
+COMMENT ON COLUMN @extschema@.sequenced_message.conflicts IS
+    'deadlocks, lock timeouts and serialization failures in a row';
+COMMENT ON COLUMN @extschema@.sequenced_message.arrival_id IS
+    'if it was resent with another context: orders it instead of id';
+COMMENT ON COLUMN @extschema@.sequenced_message.yields_since IS
+    'if it is to be delivered alone: another delivery was alone at this time, so other due messages go first';
+COMMENT ON COLUMN @extschema@.sequenced_message.yields_until IS
+    'until when they go first; NULL: no poll has come to it yet';
+COMMENT ON INDEX @extschema@.sequenced_message_leased IS 'finds the leased messages of an instance';
+COMMENT ON INDEX @extschema@.sequenced_message_invalid IS
+    'finds the messages of a consumer whose type may not be declared';
+COMMENT ON INDEX @extschema@.sequenced_message_expiry IS
+    'finds the dead letters and skipped messages that expire first';
+COMMENT ON SEQUENCE @extschema@.sequenced_message_id_seq IS 'ids of sequenced_message: the even numbers';
+COMMENT ON INDEX @extschema@.sequenced_message_key IS 'one record for each message';
+COMMENT ON INDEX @extschema@.sequenced_message_line IS 'the messages of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_queues IS 'what can be handed out, by its due time';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_order IS 'the retries of an instance, in order';
+COMMENT ON INDEX @extschema@.sequenced_message_retry_time IS 'the retries of an instance, by their due time';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming_type IS 'finds the instances with messages without a place';
+COMMENT ON INDEX @extschema@.sequenced_message_incoming IS 'messages without a place';
+-- Checks of arguments.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_text(argument text, given text, max_bytes integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given IS NULL THEN
+        RAISE null_value_not_allowed USING
+            MESSAGE = format('%s must not be null', argument),
+            DETAIL = 'A NULL is never taken for a duplicate.',
+            HINT = format('Pass a value for %s.', argument);
+    ELSIF given = '' THEN
+        RAISE invalid_parameter_value USING
+            MESSAGE = format('%s must not be empty', argument),
+            DETAIL = 'Different messages would look like one.',
+            HINT = 'Pass the name or id that stays the same for every delivery of the message.';
+    ELSIF octet_length(given) > max_bytes THEN
+        RAISE string_data_right_truncation USING
+            MESSAGE = format('%s is too long: "%s"', argument, @extschema@._inbox_shorten(given)),
+            DETAIL = format('It has %s bytes. At most %s are allowed.', octet_length(given), max_bytes),
+            HINT = 'Use the producer''s event id, or a digest of it.';
+    END IF;
+END $$;
+
+-- docs/reference.md has a table of all limits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given > allowed THEN
+        RAISE string_data_right_truncation USING
+            MESSAGE = format('the value of %s is too large', argument),
+            DETAIL = format('It has %s %s. At most %s are allowed.', given, unit, allowed),
+            HINT = 'Split it, or store it elsewhere and pass a reference.';
+    END IF;
+END $$;
+
+-- Checks what the inbox stores of a message. inbox_next() and pg_dump fail if a row comes near to a gigabyte.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF greatest(octet_length(payload), octet_length(message_key), octet_length(headers::text)) > 1048576 THEN
+        PERFORM @extschema@._inbox_check_limit('payload', octet_length(payload), 134217728, 'bytes');
+        PERFORM @extschema@._inbox_check_limit('message_key', octet_length(message_key), 1048576, 'bytes');
+        PERFORM @extschema@._inbox_check_limit('headers', octet_length(headers::text), 1048576, 'bytes');
+    END IF;
+END $$;
+
+-- Shortens a value for an error message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_shorten(given text) RETURNS text
+LANGUAGE sql IMMUTABLE
+RETURN CASE WHEN length(given) > 100 THEN left(given, 100) || '...' ELSE given END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_key(type_argument text, type text, key_argument text, key text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text(type_argument, type, 512);
+    PERFORM @extschema@._inbox_check_text(key_argument, key, 1024);
+END $$;
+
+-- Answers the usual case without a call: Postgres inlines this expression.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_valid_key(type text, key text) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+RETURN octet_length(type) BETWEEN 1 AND 512 AND octet_length(key) BETWEEN 1 AND 1024;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_invalid(message text, detail text, hint text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE invalid_parameter_value USING MESSAGE = message, DETAIL = detail, HINT = hint;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_count(argument text, given integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF (given >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_text(argument, given::text, 20);
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must be at least 1: %s', argument, given), 'It is an upper limit.',
+            'Leave it out for the default.');
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch_size(argument text, given integer) RETURNS void
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_check_limit(argument, given, 10000, 'messages') $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_delay(argument text, given interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF given < interval '0' OR given > interval '1000 years' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must be between 0 and 1000 years: "%s"', argument, given),
+            'The message is retried when this time is over.', 'Pass an interval such as ''5 minutes''.');
+    END IF;
+END $$;
+-- Isolation levels and lock timeouts.
+
+-- Whether the transaction keeps its first snapshot, so that a query can miss what was committed during a wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keeps_snapshot() RETURNS boolean
+LANGUAGE sql STABLE RETURN current_setting('transaction_isolation') <> 'read committed';
+
+-- Sets lock_timeout for the rest of the transaction and returns the previous value. This must be SET LOCAL: Citus does
+-- not send set_config() or the SET clause of a function to its workers (see citus.propagate_set_commands).
+CREATE OR REPLACE FUNCTION @extschema@._inbox_set_lock_timeout(new_value text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    old_value text := current_setting('lock_timeout');
+BEGIN
+    EXECUTE format('SET LOCAL lock_timeout = %L', new_value);
+    RETURN old_value;
+END $$;
+-- A duplicate is only acknowledged once the synchronous standby has the original. extension/src/base/standby.rs is the
+-- twin of this file.
+
+-- Makes COMMIT wait for the synchronous standby, if the server has one. Every call that can answer "the inbox already
+-- has it" needs this, because PostgreSQL only waits if a transaction has an id and has written WAL:
+--
+--     1. A stores a message. Its COMMIT waits for the standby and is cancelled, which leaves it committed here.
+--     2. B finds a duplicate, writes nothing, commits at once, and acknowledges the message.
+--     3. The standby is promoted without it. Had B waited, the standby would have all earlier WAL, too.
+--
+-- The logical decoding message needs no table, no grant and no lock. It is rolled back, so that no consumer of a
+-- replication slot sees it: the transaction keeps its id, and has still written WAL. The setting inbox.standby spares
+-- the further duplicates of a transaction their subtransactions. Returns whether COMMIT will wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_await_standby() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('synchronous_standby_names') = '' OR pg_is_in_recovery() THEN
+        RETURN false;
+    ELSIF current_setting('inbox.standby', true) IS DISTINCT FROM pg_current_xact_id()::text THEN
+        BEGIN
+            PERFORM pg_logical_emit_message(true, 'sequential_inbox', ''::text);
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+        PERFORM set_config('inbox.standby', pg_current_xact_id()::text, true);
+    END IF;
+    RETURN true;
+END $$;
+-- Comments in the catalog.
+
+-- Sets the column comments of "target". "own" has pairs of a column name and its comment. Any other column inherits
+-- the comment of the column with the same name in "source".
+CREATE OR REPLACE FUNCTION @extschema@._inbox_comment_columns(target text, source text, VARIADIC own text[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    described record;
+BEGIN
+    FOR described IN
+        SELECT t.attname AS name,
+            coalesce(jsonb_object(own) ->> t.attname, col_description(s.attrelid, s.attnum)) AS comment
+        FROM pg_attribute t
+        LEFT JOIN pg_attribute s ON s.attrelid = ('@extschema@.' || source)::regclass AND s.attname = t.attname
+        WHERE t.attrelid = ('@extschema@.' || target)::regclass AND t.attnum > 0
+    LOOP
+        EXECUTE format('COMMENT ON COLUMN @extschema@.%I.%I IS %L', target, described.name, described.comment);
+    END LOOP;
+END $$;
+-- The tables of the claim ring and of packed claims.
+
+-- Claims of plain consumers and streams are in a ring of three tables. New claims go to the current table, and the
+-- other two are sealed. See ring.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_0 (
+    consumer     text COLLATE "C" NOT NULL,
+    message_id   text COLLATE "C" NOT NULL,
+    claimed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    attributes   jsonb,
+    processed_at timestamptz,
+    attempts     integer,
+    PRIMARY KEY (consumer, message_id)
+);
+COMMENT ON TABLE @extschema@.inbox_claim_0 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.consumer IS 'the name of the consumer';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.message_id IS 'the producer''s id of the message';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.claimed_at IS 'when the message was claimed';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attributes IS 'what inbox_annotate() stored';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.processed_at IS
+    'when the inbox handed it out or an operator skipped it; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_0.attempts IS 'failures before this claim';
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_1 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_2 (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+COMMENT ON TABLE @extschema@.inbox_claim_1 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
+COMMENT ON TABLE @extschema@.inbox_claim_2 IS
+    'Claims of plain consumers and streams: one of the three tables of the ring';
+
+-- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at
+-- all means generation 0, too.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
+    generation       bigint PRIMARY KEY,
+    sealed_at        timestamptz NOT NULL,
+    oldest_sealed_at timestamptz NOT NULL
+);
+INSERT INTO @extschema@.inbox_claim_ring
+SELECT 0, '-infinity', '-infinity' WHERE NOT EXISTS (SELECT FROM @extschema@.inbox_claim_ring);
+COMMENT ON TABLE @extschema@.inbox_claim_ring IS
+    'Which table of the ring takes new claims. The lock of this table is the gate between claims and rotations';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.generation IS
+    'number of rotations; the current table is inbox_claim_<generation % 3>';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.sealed_at IS 'when the previous table was sealed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.oldest_sealed_at IS 'when the table that is emptied next was sealed';
+ALTER TABLE @extschema@.inbox_claim_ring
+    ADD COLUMN IF NOT EXISTS packed_to text[] COLLATE "C",
+    ADD COLUMN IF NOT EXISTS packed_at timestamptz,
+    ADD COLUMN IF NOT EXISTS salt uuid NOT NULL DEFAULT gen_random_uuid(),
+    ADD COLUMN IF NOT EXISTS runs bigint[],
+    ADD COLUMN IF NOT EXISTS packed_claims bigint;
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_to IS
+    'consumer and message id of the last claim in the table that is emptied next that has been packed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_at IS
+    'when the last claim of this table was packed; NULL: not yet';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.packed_claims IS 'how many claims of this table have been packed';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.salt IS 'goes into the hashes of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_ring.runs IS
+    'id, generation and pages of each run that a claim must read; NULL: there is none';
+
+-- Packed claims are in runs. Each run has a table of its own, so that it can be emptied as a whole. See packed.sql.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_packed_0 (
+    page   bigint PRIMARY KEY,
+    hashes bytea NOT NULL
+);
+COMMENT ON COLUMN @extschema@.inbox_packed_0.page IS 'the page to which the hashes belong, from 0';
+COMMENT ON COLUMN @extschema@.inbox_packed_0.hashes IS 'the sorted hashes of some hundred claims, 12 bytes each';
+DO $$
+DECLARE
+    run text;
+BEGIN
+    FOR i IN 0 .. 19 LOOP
+        run := '@extschema@.inbox_packed_' || i;
+        EXECUTE format('CREATE TABLE IF NOT EXISTS %s (LIKE @extschema@.inbox_packed_0 INCLUDING ALL)', run);
+        EXECUTE format('ALTER TABLE %s ADD COLUMN IF NOT EXISTS fingerprints bytea', run);
+        EXECUTE format('COMMENT ON TABLE %s IS %L', run, 'Packed claims: one of the 20 tables for runs');
+        EXECUTE format(
+            'COMMENT ON COLUMN %s.fingerprints IS %L', run, 'the last 2 bytes of each hash; NULL: read the hashes');
+        IF to_regclass('pg_dist_partition') IS NOT NULL THEN     -- Citus neither packs nor can change the storage
+            CONTINUE WHEN EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = run::regclass);
+        END IF;
+        -- The hashes go to TOAST uncompressed, so that a part of them can be read. Existing rows stay as they are.
+        EXECUTE format('ALTER TABLE %s ALTER hashes SET STORAGE EXTERNAL', run);
+    END LOOP;
+END $$;
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_run (
+    id           integer PRIMARY KEY,
+    state        text NOT NULL,
+    generation   bigint NOT NULL,
+    claimed_from timestamptz NOT NULL,
+    claimed_to   timestamptz NOT NULL,
+    claims       bigint NOT NULL,
+    pages        bigint NOT NULL,
+    changed_at   timestamptz NOT NULL DEFAULT clock_timestamp(),
+    sources      integer[],
+    slices       bigint,
+    merged       bigint
+);
+COMMENT ON TABLE @extschema@.inbox_claim_run IS 'Runs of packed claims';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.id IS 'the claims are in the table inbox_packed_<id>';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.state IS 'READY, MERGING (not complete yet) or REPLACED (emptied soon)';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.generation IS
+    'the generation of the ring in which the newest of the claims were made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_from IS 'when the oldest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claimed_to IS 'when the newest of them was made';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.claims IS 'their number';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.pages IS 'over how many pages their hashes are spread';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.changed_at IS 'when the run got this state';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.sources IS 'MERGING: the runs that it will replace';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.slices IS 'MERGING: into how many parts its pages are divided';
+COMMENT ON COLUMN @extschema@.inbox_claim_run.merged IS 'MERGING: how many of them are done';
+ALTER TABLE @extschema@.inbox_claim_run ADD COLUMN IF NOT EXISTS names text[] COLLATE "C";
+COMMENT ON COLUMN @extschema@.inbox_claim_run.names IS 'the names under which its claims were made; NULL: any';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_returned (
+    hash       bytea PRIMARY KEY,
+    generation bigint NOT NULL
+);
+COMMENT ON TABLE @extschema@.inbox_claim_returned IS 'Packed claims that were given back';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.hash IS 'the hash of the claim';
+COMMENT ON COLUMN @extschema@.inbox_claim_returned.generation IS
+    'it does not count in runs of an older generation of the ring';
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_kept (LIKE @extschema@.inbox_claim_0 INCLUDING ALL);
+CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_claim_kept (claimed_at);
+COMMENT ON TABLE @extschema@.inbox_claim_kept IS
+    'Old claims with more than their key: attributes, attempts, or the time of processing';
+
+-- Each housekeeping inserts a row and deletes the others. With an UPDATE, concurrent calls would wait for each other.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
+    ran_at        timestamptz PRIMARY KEY,
+    gate_failures integer NOT NULL,
+    gate_holders  text[]
+);
+COMMENT ON TABLE @extschema@.inbox_housekeeping_status IS
+    'What one call of inbox_housekeeping() leaves for the next; the newest row counts';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.ran_at IS 'when the call ended';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_failures IS
+    'how many attempts in a row to lock the ring and its tables have failed';
+COMMENT ON COLUMN @extschema@.inbox_housekeeping_status.gate_holders IS
+    'the virtual transactions that had claims when an attempt with the longest timeout began';
+-- Instances get odd ids and messages even ones. The operator functions take a bare bigint, so with a shared id,
+-- inbox_skip() in place of inbox_skip_gap() would erase an unrelated message. Older versions counted both from 1, and
+-- both therefore go on behind the highest id of either.
+--
+-- Citus cannot alter a distributed sequence, and gives it a new start on each node.
+DO $$
+DECLARE
+    is_split boolean;
+    next_odd bigint;
+BEGIN
+    SELECT bool_and(p.seqincrement = 2 AND s.last_value % 2 = s.parity), max(s.last_value + s.is_called::integer) | 1
+    INTO is_split, next_odd
+    FROM (
+        SELECT i.tableoid, i.last_value, i.is_called, 1 FROM @extschema@.sequence_instance_id_seq i
+        UNION ALL
+        SELECT m.tableoid, m.last_value, m.is_called, 0 FROM @extschema@.sequenced_message_id_seq m
+    ) AS s (id, last_value, is_called, parity)
+    JOIN pg_sequence p ON p.seqrelid = s.id;
+    IF NOT is_split AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        EXECUTE 'ALTER SEQUENCE @extschema@.sequence_instance_id_seq INCREMENT 2 START 1 RESTART ' || next_odd;
+        EXECUTE 'ALTER SEQUENCE @extschema@.sequenced_message_id_seq INCREMENT 2 START 2 RESTART ' || next_odd + 1;
+    END IF;
+END $$;
+-- A data-only dump of inbox.sql has generation 0 of the ring until the first rotation, and so has the new inbox into
+-- which it is loaded. The dump's row replaces that one, like a row of inbox_setting.
+-- Access: operator.
+
+-- Locks that row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_first_generation() RETURNS trigger
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation = 0;
+    RETURN NEW;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+        CREATE OR REPLACE TRIGGER inbox_claim_ring_replace BEFORE INSERT ON @extschema@.inbox_claim_ring
+            FOR EACH ROW WHEN (NEW.generation = 0) EXECUTE FUNCTION @extschema@._inbox_replace_first_generation();
+        -- A seed file may set session_replication_role.
+        ALTER TABLE @extschema@.inbox_claim_ring ENABLE ALWAYS TRIGGER inbox_claim_ring_replace;
+    ELSIF EXISTS (
+        SELECT FROM pg_trigger t
+        WHERE t.tgrelid = '@extschema@.inbox_claim_ring'::regclass AND t.tgname = 'inbox_claim_ring_replace')
+    THEN
+        DROP TRIGGER inbox_claim_ring_replace ON @extschema@.inbox_claim_ring;
+    END IF;
+END $$;
+-- Keeps the content of messages out of pg_stats. ANALYZE copies values there, and keeps them after their rows are gone.
+--
+-- SET STATISTICS 0 stops that, but leaves what is there. The owner of a table can only remove it by altering the
+-- column's type. The same type needs no rewrite, but no view may read the column. Our views are therefore replaced by
+-- stubs, which keep their privileges and the views of users on top. This must run before the script defines them again.
+DO $$
+DECLARE
+    content record;
+    stub    text;
+BEGIN
+    FOR content IN
+        SELECT a.attrelid::regclass AS relation, a.attname AS name, a.attnum, a.attstattarget,
+            concat(format_type(a.atttypid, a.atttypmod), ' COLLATE ' || nullif(a.attcollation, 0)::regcollation)
+                AS type,
+            EXISTS (
+                SELECT FROM pg_stats s
+                WHERE (s.schemaname, s.tablename, s.attname) = (n.nspname, c.relname, a.attname)
+                  AND (s.most_common_vals IS NOT NULL OR s.histogram_bounds IS NOT NULL)) AS has_values
+        FROM (VALUES
+            ('{sequenced_message}'::text[],
+                '{payload, message_key, headers, label, last_error, errors, invalid}'::name[]),
+            ('{sequential_inbox_idempotence, inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_kept}',
+                '{attributes}')) AS l (tables, columns)
+        CROSS JOIN unnest(l.tables) AS t (name)
+        JOIN pg_class c ON c.oid = ('@extschema@.' || t.name)::regclass
+        JOIN pg_namespace n ON n.oid = c.relnamespace
+        JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ANY (l.columns)
+    LOOP
+        IF to_regclass('pg_dist_partition') IS NOT NULL THEN     -- Citus cannot do this to a distributed table
+            CONTINUE WHEN EXISTS (SELECT FROM pg_dist_partition p WHERE p.logicalrelid = content.relation);
+        END IF;
+        IF content.attstattarget IS DISTINCT FROM 0 THEN
+            EXECUTE format('ALTER TABLE %s ALTER %I SET STATISTICS 0', content.relation, content.name);
+        END IF;
+        CONTINUE WHEN NOT content.has_values;
+        BEGIN
+            FOREACH stub IN ARRAY ARRAY(
+                SELECT format('CREATE OR REPLACE VIEW %s AS SELECT %s', o.identity, string_agg(
+                    format('NULL::%s %s AS %I', format_type(a.atttypid, a.atttypmod),
+                        'COLLATE ' || nullif(a.attcollation, 0)::regcollation, a.attname), ', ' ORDER BY a.attnum))
+                FROM @extschema@._inbox_objects() o
+                JOIN pg_attribute a ON a.attrelid = o.id
+                WHERE o.kind = 'VIEW' AND EXISTS (
+                    SELECT FROM pg_rewrite r JOIN pg_depend d ON (d.classid, d.objid) = (r.tableoid, r.oid)
+                    WHERE r.ev_class = o.id AND d.refobjid = content.relation AND d.refobjsubid = content.attnum)
+                GROUP BY o.identity)
+            LOOP
+                EXECUTE stub;
+            END LOOP;
+            EXECUTE format('ALTER TABLE %s ALTER %I TYPE %s', content.relation, content.name, content.type);
+        EXCEPTION     -- older releases of PostgreSQL report some dependent objects as an internal error
+            WHEN feature_not_supported OR internal_error THEN
+                RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
+                    DETAIL = format('Removing them failed: %s.', SQLERRM),
+                    HINT = 'docs/administration.md#payloads says how to remove them.';
+        END;
+    END LOOP;
+END $$;
+-- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key
+-- there would detect that, but raises 23505 during REINDEX CONCURRENTLY.
+
+-- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
+--
+-- Call it with a constant, inside the INSERT into that table. It is declared IMMUTABLE so that Postgres evaluates it
+-- while it plans the statement. That costs a claim nothing, and happens again after each change of the table's indexes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unique_key(claims regclass) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_index i
+        WHERE i.indrelid = claims AND i.indisunique AND i.indisvalid AND i.indpred IS NULL
+          AND i.indnkeyatts = 2 AND ARRAY[i.indkey[0], i.indkey[1]] @> '{1,2}')
+    THEN
+        RETURN true;
+    END IF;
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('claim table %s has no unique key', claims),
+        DETAIL = 'The inbox cannot detect duplicates without it.',
+        HINT = 'Add the primary key again.';
+END $$;
+-- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to
+-- close it, so the attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+-- Access: operator.
+
+-- The locks on this database's tables that are held or awaited.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_table_locks()
+RETURNS TABLE (target oid, pid integer, holder text, mode text)
+LANGUAGE sql AS $$
+    SELECT l.relation, l.pid, l.virtualtransaction, l.mode FROM pg_locks l
+    WHERE l.locktype = 'relation' AND l.mode <> 'SIReadLock'
+      AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database()) $$;
+
+-- The transactions that have claims, or are waiting to make one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_holders() RETURNS TABLE (pid integer, holder text)
+LANGUAGE sql AS $$
+    SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l
+    WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
+
+-- Whether somebody has a lock on a table that closing the gate would not end: a dump, a report or VACUUM.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_readers(claims regclass) RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT EXISTS (
+        SELECT FROM @extschema@._inbox_table_locks() l WHERE l.pid IS DISTINCT FROM pg_backend_pid()
+        GROUP BY l.holder
+        HAVING bool_or(l.target = claims)
+            AND NOT bool_or(l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ~ '^(Row|Exclusive)')) $$;
+
+-- Whether rotation_lock_timeout has its default. Only then is it raised after failed attempts.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_adapts() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_read_parameter('rotation_lock_timeout') IS NULL
+        AND @extschema@._inbox_read_setting('rotation_lock_timeout')::interval = (
+            SELECT d.value FROM @extschema@._inbox_default_settings() d
+            WHERE d.name = 'rotation_lock_timeout')::interval;
+END $$;
+
+-- The statement_timeout in milliseconds, or NULL if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_statement_timeout() RETURNS bigint
+LANGUAGE sql STABLE RETURN nullif(extract(epoch FROM current_setting('statement_timeout')::interval) * 1000, 0);
+
+-- Returns the lock timeout of the next attempt in milliseconds: the default doubles with each failure, up to 5 seconds.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_gate_timeout(failures integer) RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    timeout integer := extract(epoch FROM @extschema@._inbox_read_setting('rotation_lock_timeout')::interval) * 1000;
+BEGIN
+    IF @extschema@._inbox_gate_adapts() THEN
+        timeout := least(timeout * 2 ^ least(failures, 10), 5000);
+    END IF;
+    RETURN least(timeout, @extschema@._inbox_statement_timeout() / 2 + 1);
+END $$;
+-- TRUNCATE and a rewriting ALTER TABLE are not MVCC-safe: to an older snapshot, the table looks empty. Housekeeping
+-- therefore waits for old snapshots, and a reader that has one anyway gets an error.
+
+-- Raises 40001 if one of the tables got a new file after the caller's snapshot. The caller has locked them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_snapshot(VARIADIC tables regclass[]) RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    claims regclass;
+BEGIN
+    SELECT c.oid INTO claims FROM pg_class c
+    WHERE c.oid = ANY (tables::oid[]) AND c.relfilenode <> pg_relation_filenode(c.oid);
+    IF FOUND THEN
+        RAISE serialization_failure USING
+            MESSAGE = format(
+                'claim table %s was truncated or rewritten after the snapshot of this transaction', claims),
+            HINT = 'Run the transaction again.';
+    END IF;
+END $$;
+
+-- Whether every snapshot that could be a dump's sees what a committed transaction wrote. pg_dump locks the table of an
+-- extension only when it copies it, so until then its snapshot is all that shows it. This reads only columns that every
+-- role can see.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_visible_to_all(writer xid, written_at timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_stat_clear_snapshot();
+    RETURN NOT EXISTS (
+        SELECT FROM pg_stat_activity a
+        WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND age(a.backend_xmin) >= age(writer)
+          -- Neither autovacuum nor VACUUM.
+          AND a.usesysid IS NOT NULL AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v)
+          -- The gate takes care of consumers.
+          AND NOT EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = a.pid))
+    AND NOT EXISTS (
+        -- A standby without hot_standby_feedback does not report its snapshots. A dump there gets a minute to lock the
+        -- tables.
+        SELECT FROM pg_stat_replication r
+        JOIN pg_stat_activity a ON a.pid = r.pid AND a.datid IS NULL
+        LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid
+        WHERE coalesce(age(coalesce(s.xmin, r.backend_xmin)) >= age(writer),
+            written_at > clock_timestamp() - interval '1 minute'));
+END $$;
+-- Packed claims. sql/ring.md explains how claims are packed, and packing.sql does it.
+--
+-- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is.
+-- Two shortcuts keep a new message from reading hashes: the claim names of a run, and the fingerprints of a page. They
+-- can only say "not here". After a match, or if they are NULL, the hashes decide.
+--
+-- Runs never change. That has two consequences:
+--
+--   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an
+--     older generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
+--   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
+--
+-- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
+
+-- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any
+-- bytes in a SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_portable_bytes(value text) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN convert_to(value, 'UTF8');
+EXCEPTION
+    WHEN character_not_in_repertoire OR untranslatable_character THEN
+        RETURN decode('ff', 'hex') || convert_to(value, getdatabaseencoding());
+END $$;
+
+-- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because
+-- ids may be personal data.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
+LANGUAGE sql STABLE
+RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
+    WHEN 'UTF8' THEN convert_to(type, 'UTF8') || decode('00', 'hex') || convert_to(key, 'UTF8')
+    ELSE @extschema@._inbox_portable_bytes(type) || decode('00', 'hex') || @extschema@._inbox_portable_bytes(key)
+END) FOR 12);
+
+-- Returns the first 4 bytes of a hash, as a number below 2^32.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_prefix(hash bytea) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN get_byte(hash, 0) * 16777216::bigint + get_byte(hash, 1) * 65536 + get_byte(
+    hash, 2) * 256 + get_byte(hash, 3);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page(hash bytea, pages bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 4294967296;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fingerprint(hash bytea) RETURNS bytea
+LANGUAGE sql IMMUTABLE RETURN substring(hash FROM 11);
+
+-- Whether a hash is in its page. It reads only the 40 hashes around its place, which are usually in one block. That is
+-- easy to guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    guess integer := (@extschema@._inbox_prefix(hash) * pages % 4294967296) * (length(hashes) / 12) / 4294967296;
+    part  bytea := substring(hashes FROM 1 + 12 * (guess - 20) FOR 12 * 40);
+BEGIN
+    RETURN position(hash IN CASE
+        WHEN hash BETWEEN substring(part FOR 12) AND substring(part FROM length(part) - 11) THEN part
+            ELSE hashes END) > 0;
+END $$;
+
+-- Returns the subscripts of the hashes that a run has. Each table has statements of its own, so that their plans are
+-- cached. For a single hash, starting the statement takes longer than running it, so that case has a simpler one.
+DO $$
+DECLARE
+    one text := $case$
+        WHEN %s THEN
+            SELECT CASE WHEN position(fingerprint IN p.fingerprints) = 0 THEN '' ELSE p.hashes END INTO candidates
+            FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place;$case$;
+    many text := $case$
+        WHEN %s THEN answers := ARRAY(
+            SELECT (
+                SELECT CASE WHEN position(@extschema@._inbox_fingerprint(hash) IN p.fingerprints) = 0 THEN false
+                    ELSE @extschema@._inbox_page_has(p.hashes, hash, pages) END
+                FROM @extschema@.inbox_packed_%1$s p WHERE p.page = @extschema@._inbox_page(hash, pages))
+            FROM (SELECT unnest(wanted)) AS w (hash));$case$;
+BEGIN
+    EXECUTE format($create$
+        CREATE OR REPLACE FUNCTION @extschema@._inbox_search_run(run integer, pages bigint, wanted bytea[])
+        RETURNS integer[]
+        LANGUAGE plpgsql STABLE AS $body$
+        DECLARE
+            place       bigint;
+            fingerprint bytea;
+            candidates  bytea;
+            answers     boolean[];
+        BEGIN
+            IF cardinality(wanted) = 1 THEN
+                place := @extschema@._inbox_page(wanted[1], pages);
+                fingerprint := @extschema@._inbox_fingerprint(wanted[1]);
+                CASE run %s END CASE;
+                IF candidates = '' THEN
+                    RETURN '{}';
+                END IF;
+                answers := ARRAY[@extschema@._inbox_page_has(candidates, wanted[1], pages)];
+            ELSE
+                CASE run %s END CASE;
+            END IF;
+            IF array_position(answers, NULL) IS NOT NULL THEN     -- a page is missing
+                PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
+            END IF;
+            RETURN array_positions(answers, true);
+        END $body$ $create$,
+        (SELECT string_agg(format(one, i), '') FROM generate_series(0, 19) AS i),
+        (SELECT string_agg(format(many, i), '') FROM generate_series(0, 19) AS i));
+END $$;
+
+-- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has
+-- locked the ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which
+-- takes longer than running it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
+RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan
+SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    run      record;
+    salt     uuid;
+    hashes   bytea[];
+    n        integer;
+    is_found boolean[];     -- after a restore, two runs can have the same claim
+BEGIN
+    -- The index can answer "id >= 0". Otherwise, Postgres would expect to read the whole table, and compile this.
+    FOR run IN
+        SELECT r.id, r.pages, r.generation, r.claimed_from, r.claimed_to FROM @extschema@.inbox_claim_run r
+        WHERE r.id >= 0 AND r.state = 'READY' AND (type = ANY (r.names)) IS NOT FALSE
+    LOOP
+        IF hashes IS NULL THEN
+            SELECT o.salt INTO salt FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1;
+            FOREACH key IN ARRAY keys LOOP
+                hashes := array_append(hashes, @extschema@._inbox_hash(salt, type, key));
+            END LOOP;
+        END IF;
+        FOREACH n IN ARRAY @extschema@._inbox_search_run(run.id, run.pages, hashes) LOOP
+            CONTINUE WHEN is_found[n]
+                OR (SELECT b.generation > run.generation FROM @extschema@.inbox_claim_returned b
+                    WHERE b.hash = hashes[n]);
+            is_found[n] := true;
+            key := keys[array_lower(keys, 1) + n - 1];
+            claimed_from := run.claimed_from;
+            claimed_to := run.claimed_to;
+            RETURN NEXT;
+        END LOOP;
+    END LOOP;
+END $$;
+
+-- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that,
+-- because packed claims have none. So the transaction holds an advisory lock, in shared mode: such transactions do not
+-- wait for each other. The first key of the lock is 1768841080, "inbx" in ASCII. The second one is the first byte of
+-- the hash: a transaction can give back more claims than the server can store locks.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    hash    bytea;
+    is_free boolean;
+    probe   bytea;
+BEGIN
+    IF NOT EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key])) THEN
+        RETURN false;
+    END IF;
+    hash := (SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r
+        ORDER BY r.generation DESC LIMIT 1);
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        -- This raises 40001 if the claim was given back after the snapshot of this transaction.
+        INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, -1) ON CONFLICT DO NOTHING
+        RETURNING b.hash INTO probe;
+        DELETE FROM @extschema@.inbox_claim_returned b WHERE b.hash = probe;
+        RETURN true;
+    END IF;
+    -- The end of this block releases the lock, however it ends. pg_advisory_unlock() would not run after a timeout.
+    BEGIN
+        is_free := pg_try_advisory_xact_lock(1768841080, get_byte(hash, 0));
+        IF NOT is_free THEN
+            PERFORM pg_advisory_xact_lock(1768841080, get_byte(hash, 0));
+        END IF;
+        RAISE SQLSTATE 'INBOX';
+    EXCEPTION
+        WHEN SQLSTATE 'INBOX' THEN NULL;
+    END;
+    RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
+END $$;
+
+-- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change
+-- the same claim, or to give it back, waits until this transaction ends.
+-- Expects the gate, and takes the lock of that row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    claim @extschema@.inbox_claim_kept;
+BEGIN
+    INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id) VALUES (type, key) ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key FOR UPDATE;
+        RETURN FOUND;
+    END IF;
+    EXECUTE format(
+        'SELECT c.claimed_at, c.attributes, c.processed_at, c.attempts
+         FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2', oldest_table)
+    INTO claim.claimed_at, claim.attributes, claim.processed_at, claim.attempts USING type, key;
+    IF claim.claimed_at IS NULL THEN
+        SELECT p.claimed_from INTO claim.claimed_at FROM @extschema@._inbox_find_packed(type, ARRAY[key]) AS p;
+    END IF;
+    IF claim.claimed_at IS NULL THEN
+        DELETE FROM @extschema@.inbox_claim_kept c WHERE c.consumer = type AND c.message_id = key;
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.inbox_claim_kept c SET
+        claimed_at = claim.claimed_at, attributes = claim.attributes, processed_at = claim.processed_at,
+        attempts = claim.attempts
+    WHERE c.consumer = type AND c.message_id = key;
+    RETURN true;
+END $$;
+
+-- Notes that an old claim was given back in this generation of the ring.
+-- Expects the gate and the claim's row in inbox_claim_kept. Takes the advisory lock of its hash in shared mode.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    hash bytea := (
+        SELECT @extschema@._inbox_hash(r.salt, type, key) FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC
+        LIMIT 1);
+BEGIN
+    IF hash IS NULL THEN     -- a ring without its row has packed nothing
+        RETURN;
+    END IF;
+    PERFORM pg_advisory_xact_lock_shared(1768841080, get_byte(hash, 0));     -- see _inbox_is_packed()
+    INSERT INTO @extschema@.inbox_claim_returned AS b (hash, generation) VALUES (hash, generation)
+    ON CONFLICT ON CONSTRAINT inbox_claim_returned_pkey DO UPDATE SET generation = EXCLUDED.generation;
+END $$;
+-- How long the ring keeps claims. Plain consumers and streams share its tables, so the longest retention counts.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
+
+-- What a sequence asks of the ring, or NULL. An arrival stream with the default retention follows claim_retention.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_retention(ordering text, required_types text[], retention interval)
+RETURNS interval
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN @extschema@._inbox_is_stream(ordering, required_types) AND (ordering <> 'arrival' OR retention <> '14 days')
+    THEN retention
+END;
+
+-- The indexes can answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statements.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    longest interval := @extschema@._inbox_read_setting('claim_retention');
+BEGIN
+    RETURN greatest(
+        longest,
+        (SELECT max(@extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention))
+         FROM @extschema@.sequence_type s WHERE s.name >= ''),
+        (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
+END $$;
+
+-- Returns that retention and the stream that asks for it, which is NULL if claim_retention does.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    longest interval := @extschema@._inbox_ring_retention();
+BEGIN
+    retention := longest;
+    IF longest > @extschema@._inbox_read_setting('claim_retention')::interval THEN
+        stream := coalesce(
+            (SELECT min(s.name) FROM @extschema@.sequence_type s
+             WHERE @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention) = longest),
+            (SELECT min(f.sequence_name) FROM @extschema@.sequence_former_type f WHERE f.retention = longest));
+    END IF;
+END $$;
+-- Claims of plain consumers and streams, in a ring of three tables.
+--
+-- A rotation empties the oldest table with TRUNCATE and makes it the current one. So it costs the same for a thousand
+-- claims as for a billion. The lock of inbox_claim_ring is the gate: a claim holds it in ROW SHARE mode until its
+-- transaction ends, and a rotation holds it in EXCLUSIVE mode. So all claims in a sealed table are committed.
+-- sql/ring.md explains the protocol.
+--
+-- A claim takes this lock with a SELECT that reads nothing. On Citus, LOCK TABLE would involve all nodes in each claim.
+
+-- Takes the lock and returns the generation of the ring. At REPEATABLE READ, raises 40001 if a table was emptied or
+-- rewritten after this transaction's snapshot.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_enter_ring() RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    newest bigint;
+BEGIN
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        -- A row whose xmax is 0 was not deleted, and shared locks on it would only create multixacts.
+        PERFORM FROM @extschema@.inbox_claim_ring r WHERE r.generation >= 0 AND r.xmax <> 0 FOR KEY SHARE;
+        PERFORM FROM @extschema@._inbox_plain_claim c WHERE false;     -- locks the tables
+        PERFORM @extschema@._inbox_check_snapshot(
+            '@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2');
+    END IF;
+    SELECT max(r.generation) INTO newest FROM @extschema@.inbox_claim_ring r;
+    IF newest IS NOT NULL THEN
+        RETURN newest;
+    ELSIF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'inbox_claim_ring is empty, but the inbox has packed claims',
+            DETAIL = 'Packed claims cannot be found without the salt in its row.',
+            HINT = 'Restore the row as it last was, and run inbox_check(). '
+                'Or start over with inbox_reset(), which deletes all claims and stored messages.';
+    END IF;
+    RETURN 0;
+END $$;
+
+-- Locks the claim of a plain consumer. Waits while another transaction is giving it back. Returns false if there is
+-- none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_plain_claim(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM @extschema@.inbox_claim_0 c WHERE c.consumer = type AND c.message_id = key FOR KEY SHARE;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_1 c WHERE c.consumer = type AND c.message_id = key FOR KEY SHARE;
+    END IF;
+    IF NOT FOUND THEN
+        PERFORM FROM @extschema@.inbox_claim_2 c WHERE c.consumer = type AND c.message_id = key FOR KEY SHARE;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Inserts the claim of a plain consumer, unless one of the three tables has it, or it is packed. Waits while another
+-- transaction inserts or deletes the same claim. Takes the gate.
+--
+--     failures   the value for its column attempts
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claim(type text, key text, failures integer DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer;
+    sealed_xmax   xid;
+    has_runs      boolean;
+BEGIN
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        PERFORM @extschema@._inbox_enter_ring();
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key);     -- raises 40001 if the claim was given back
+    END IF;
+
+    -- The unique key of the current table finds its duplicates. It also waits for uncommitted ones.
+    SELECT r.generation % 3, coalesce(
+        (SELECT c.xmax FROM @extschema@.inbox_claim_0 c
+            WHERE r.generation % 3 <> 0 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_1 c
+            WHERE r.generation % 3 <> 1 AND c.consumer = type AND c.message_id = key),
+        (SELECT c.xmax FROM @extschema@.inbox_claim_2 c
+            WHERE r.generation % 3 <> 2 AND c.consumer = type AND c.message_id = key)),
+        r.runs IS NOT NULL
+    INTO current_table, sealed_xmax, has_runs
+    FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF NOT FOUND THEN     -- the ring has no row
+        RETURN @extschema@._inbox_insert_plain_claims(type, ARRAY[key]) <> '{}';
+    END IF;
+    -- If xmax is not 0, another transaction may be deleting the claim.
+    IF sealed_xmax = 0 OR sealed_xmax IS NOT NULL AND @extschema@._inbox_lock_plain_claim(type, key) THEN
+        RETURN false;
+    ELSIF has_runs AND @extschema@._inbox_is_packed(type, key) THEN
+        RETURN false;
+    ELSIF current_table = 0 THEN
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0') THEN type END, key, failures)
+            ON CONFLICT DO NOTHING;
+    ELSIF current_table = 1 THEN
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1') THEN type END, key, failures)
+            ON CONFLICT DO NOTHING;
+    ELSE
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2') THEN type END, key, failures)
+            ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Of the given messages, returns those that have a claim in a sealed table, or a packed one. Waits while another
+-- transaction is giving one of them back. With a custom plan, Citus fails on xmax in the subquery that is left out.
+-- Expects the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_sealed(type text, keys text[], current_table integer) RETURNS text[]
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan
+SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    claim  record;
+    sealed text[] := ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(type, keys) AS p
+        WHERE @extschema@._inbox_is_packed(type, p.key));
+BEGIN
+    -- With "= ANY (keys)", a plan that was made for an empty table could read all claims of the consumer.
+    FOR claim IN
+        SELECT s.key, s.xmax
+        FROM (
+            SELECT k.key, coalesce(
+                (SELECT c.xmax FROM @extschema@.inbox_claim_0 c
+                    WHERE current_table <> 0 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_1 c
+                    WHERE current_table <> 1 AND c.consumer = type AND c.message_id = k.key),
+                (SELECT c.xmax FROM @extschema@.inbox_claim_2 c
+                    WHERE current_table <> 2 AND c.consumer = type AND c.message_id = k.key)) AS xmax
+            FROM unnest(keys) AS k (key)
+            OFFSET 0) AS s     -- so that Postgres looks each message up once
+        WHERE s.xmax IS NOT NULL
+    LOOP
+        IF claim.xmax = 0 OR @extschema@._inbox_lock_plain_claim(type, claim.key) THEN
+            sealed := sealed || claim.key;
+        END IF;
+    END LOOP;
+    RETURN sealed;
+END $$;
+
+-- Does what _inbox_insert_plain_claim() does for many messages, which the caller has sorted. Returns those whose claims
+-- were inserted. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_plain_claims(type text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    duplicates    text[];
+    inserted      text[];
+BEGIN
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key) FROM unnest(keys) AS key;
+    END IF;
+    duplicates := @extschema@._inbox_find_sealed(type, keys, current_table);
+    IF duplicates <> '{}' THEN
+        keys := ARRAY(SELECT key COLLATE "C" FROM unnest(keys) AS key EXCEPT SELECT unnest(duplicates) ORDER BY 1);
+    END IF;
+
+    IF current_table = 0 THEN
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_0 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    ELSIF current_table = 1 THEN
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_1 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    ELSE
+        WITH new AS (
+            INSERT INTO @extschema@.inbox_claim_2 AS c (consumer, message_id)
+            SELECT type, key FROM unnest(keys) AS key
+            WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2')
+            ON CONFLICT DO NOTHING RETURNING c.message_id)
+        SELECT array_agg(n.message_id) INTO inserted FROM new n;
+    END IF;
+    RETURN coalesce(inserted, '{}');
+END $$;
+
+-- Inserts the claims of messages that the caller has sorted, and has not found in the ring since it took the gate. That
+-- spares a second search, and the one of ON CONFLICT. Raises unique_violation if another transaction has claimed one of
+-- them since. Expects the gate.
+--
+--     failures   for each claim, the value for its column attempts
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_new_claims(type text, keys text[], failures integer[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    CASE @extschema@._inbox_enter_ring() % 3
+    WHEN 0 THEN
+        INSERT INTO @extschema@.inbox_claim_0 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_0');
+    WHEN 1 THEN
+        INSERT INTO @extschema@.inbox_claim_1 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_1');
+    WHEN 2 THEN
+        INSERT INTO @extschema@.inbox_claim_2 (consumer, message_id, attempts)
+        SELECT type, k.key, k.attempts FROM unnest(keys, failures) AS k (key, attempts)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.inbox_claim_2');
+    END CASE;
+END $$;
+
+-- Whether the ring has a claim that is committed. Takes the lock first: a rotation gives up if somebody reads the
+-- tables without it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_has(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_row  boolean := @extschema@._inbox_fast_find(type, ARRAY[key]) <> '{}';
+    has_runs boolean;
+BEGIN
+    IF has_row IS NOT NULL THEN
+        RETURN has_row;
+    END IF;
+    PERFORM FROM @extschema@.inbox_claim_ring r WHERE false FOR KEY SHARE;
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        PERFORM @extschema@._inbox_enter_ring();
+        -- Raises 40001 if the claim was given back after the snapshot.
+        PERFORM @extschema@._inbox_lock_plain_claim(type, key);
+    END IF;
+    -- Citus cannot combine a table with a function that reads others.
+    SELECT EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = type AND c.message_id = key),
+        EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id >= 0)
+    INTO has_row, has_runs;
+    RETURN has_row OR has_runs AND @extschema@._inbox_enter_ring() IS NOT NULL
+        AND @extschema@._inbox_is_packed(type, key);
+END $$;
+
+-- Changes the claim of a plain consumer. A NULL keeps the old value, and attributes are merged. Returns false if there
+-- is no such claim. Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_update_plain_claim(
+    type text, key text, new_processed_at timestamptz, new_attempts integer, new_attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    oldest_table integer := (@extschema@._inbox_enter_ring() + 1) % 3;
+BEGIN
+    UPDATE @extschema@.inbox_claim_0 c SET
+        processed_at = coalesce(new_processed_at, c.processed_at),
+        attempts = coalesce(new_attempts, c.attempts),
+        attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+    WHERE oldest_table <> 0 AND c.consumer = type AND c.message_id = key;
+    IF NOT FOUND THEN
+        UPDATE @extschema@.inbox_claim_1 c SET
+            processed_at = coalesce(new_processed_at, c.processed_at),
+            attempts = coalesce(new_attempts, c.attempts),
+            attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key;
+    END IF;
+    IF NOT FOUND THEN
+        UPDATE @extschema@.inbox_claim_2 c SET
+            processed_at = coalesce(new_processed_at, c.processed_at),
+            attempts = coalesce(new_attempts, c.attempts),
+            attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key;
+    END IF;
+    IF NOT FOUND AND @extschema@._inbox_keep_claim(type, key, oldest_table) THEN
+        UPDATE @extschema@.inbox_claim_kept c SET
+            processed_at = coalesce(new_processed_at, c.processed_at),
+            attempts = coalesce(new_attempts, c.attempts),
+            attributes = coalesce(c.attributes || new_attributes, new_attributes, c.attributes)
+        WHERE c.consumer = type AND c.message_id = key;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Deletes the claim of a plain consumer. Takes the gate, and locks the claim.
+--
+--     even_processed   whether it also deletes a claim that has a time of processing
+--     failures         the attempts that the claim had
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_plain_claim(
+    type text, key text, even_processed boolean, OUT is_deleted boolean, OUT failures integer)
+LANGUAGE plpgsql AS $$
+DECLARE
+    generation   bigint := @extschema@._inbox_enter_ring();
+    oldest_table integer := (generation + 1) % 3;
+BEGIN
+    DELETE FROM @extschema@.inbox_claim_0 c
+    WHERE oldest_table <> 0 AND c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+    RETURNING c.attempts INTO failures;
+    IF NOT FOUND THEN
+        DELETE FROM @extschema@.inbox_claim_1 c
+        WHERE oldest_table <> 1 AND c.consumer = type AND c.message_id = key
+          AND (even_processed OR c.processed_at IS NULL)
+        RETURNING c.attempts INTO failures;
+    END IF;
+    IF NOT FOUND THEN
+        DELETE FROM @extschema@.inbox_claim_2 c
+        WHERE oldest_table <> 2 AND c.consumer = type AND c.message_id = key
+          AND (even_processed OR c.processed_at IS NULL)
+        RETURNING c.attempts INTO failures;
+    END IF;
+    is_deleted := FOUND;
+    IF NOT is_deleted AND @extschema@._inbox_keep_claim(type, key, oldest_table) THEN
+        DELETE FROM @extschema@.inbox_claim_kept c
+        WHERE c.consumer = type AND c.message_id = key AND (even_processed OR c.processed_at IS NULL)
+        RETURNING c.attempts INTO failures;
+        is_deleted := FOUND;
+        IF is_deleted THEN
+            EXECUTE format('DELETE FROM @extschema@.inbox_claim_%s c WHERE c.consumer = $1 AND c.message_id = $2',
+                oldest_table)
+            USING type, key;
+            PERFORM @extschema@._inbox_return_packed(type, key, generation);
+        END IF;
+    END IF;
+END $$;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_plain_claim AS
+SELECT *, 0 AS place FROM @extschema@.inbox_claim_0
+UNION ALL
+SELECT *, 1 FROM @extschema@.inbox_claim_1
+UNION ALL
+SELECT *, 2 FROM @extschema@.inbox_claim_2
+UNION ALL
+SELECT *, 3 FROM @extschema@.inbox_claim_kept;
+COMMENT ON VIEW @extschema@._inbox_plain_claim IS
+    'All claims of plain consumers that have a row. One in the oldest table can have a second row, which counts: in '
+    'place 3';
+
+-- Returns the row of the ring that counts. If there is none, returns that of a new ring, without a salt.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_ring() RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
+BEGIN
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF NOT FOUND THEN
+        ring.generation := 0;
+        ring.sealed_at := '-infinity';
+        ring.oldest_sealed_at := '-infinity';
+    END IF;
+    RETURN ring;
+END $$;
+-- The tables of runs: allocates, writes and verifies them.
+-- Access: operator.
+
+-- Returns what inbox_claim_ring stores about the runs.
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    RETURN (
+        SELECT array_agg(n.number ORDER BY r.id, n.place)
+        FROM @extschema@.inbox_claim_run r
+        CROSS JOIN unnest(ARRAY[r.id, r.generation, r.pages]) WITH ORDINALITY AS n (number, place)
+        WHERE r.state = 'READY');
+END $$;
+
+-- Returns the tables that no run uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_free_runs() RETURNS integer[]
+LANGUAGE sql AS $$
+    SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i
+        WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
+
+-- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate,
+-- and a parallel pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a
+-- transaction releases its locks one by one, so the consumer that has just left the gate gets 20 ms to let go of this
+-- table, too.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_table(claims regclass) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    FOR retries IN REVERSE 10 .. 0 LOOP
+        BEGIN
+            EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE NOWAIT', claims);
+            RETURN;
+        EXCEPTION
+            WHEN lock_not_available THEN
+                IF retries = 0 THEN
+                    RAISE;
+                END IF;
+                PERFORM pg_sleep(0.002);
+        END;
+    END LOOP;
+END $$;
+
+-- Takes the exclusive lock of the table, or raises 55P03.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_table(claims regclass) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_lock_table(claims);
+    EXECUTE format('TRUNCATE %s', claims);
+END $$;
+
+-- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run
+-- that is gone.
+-- Expects the row lock of the ring, and locks the table if it must empty it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    run   integer := (@extschema@._inbox_free_runs())[1];
+    pages regclass := '@extschema@.inbox_packed_' || run;
+BEGIN
+    IF pg_relation_size(pages) > 0 THEN
+        PERFORM @extschema@._inbox_empty_table(pages);
+    END IF;
+    RETURN run;
+END $$;
+
+-- How many hashes a page has on average. Three chunks of TOAST hold 499, and a fourth would take a quarter of a block
+-- however short it is. With 470, only one page in ten needs it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_page_size() RETURNS integer
+LANGUAGE sql IMMUTABLE RETURN 470;
+
+-- Returns what a run stores about these claim names. Each lookup reads the list, so a long one is left out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_names(names text[]) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN cardinality(names) <= 200 THEN names END;
+
+-- Writes hashes into pages of a run that do not exist yet, in the order of the pages. Returns their number.
+-- The fingerprints are padded with zeros to 968 bytes, so that each block has exactly seven rows, and the compiled code
+-- finds a page without the index.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_pages(run integer, pages bigint, hashes bytea[]) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    written bigint;
+BEGIN
+    EXECUTE format($query$
+        WITH written AS (
+            INSERT INTO @extschema@.inbox_packed_%s AS p (page, hashes, fingerprints)
+            SELECT @extschema@._inbox_page(u.hash, $1) AS page, string_agg(DISTINCT u.hash, '' ORDER BY u.hash),
+                string_agg(@extschema@._inbox_fingerprint(u.hash), '')
+                    || decode(repeat('00', 968 - 2 * count(*)::integer), 'hex')
+            FROM unnest($2) AS u (hash) GROUP BY 1 ORDER BY 1
+            RETURNING length(p.hashes) / 12 AS hashes)
+        SELECT coalesce(sum(w.hashes), 0) FROM written w $query$, run) INTO written USING pages, hashes;
+    RETURN written;
+END $$;
+
+-- Whether all claims that were made until this time have expired.
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_expired(claimed_to timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_ring_retention();
+END $$;
+
+-- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete.
+-- Nobody needs those of an expired run, and a dump may lack them.
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lacks_claims(run @extschema@.inbox_claim_run) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    stored bigint;
+BEGIN
+    EXECUTE format('SELECT coalesce(sum(length(p.hashes)) / 12, 0) FROM @extschema@.inbox_packed_%s p', run.id)
+        INTO stored;
+    RETURN stored < run.claims AND NOT @extschema@._inbox_has_expired(run.claimed_to);
+END $$;
+
+-- The same question for a step of housekeeping, which must not read gigabytes. For a run of over 2,000 pages, it is
+-- enough that the pages exist that the step needs: by default the last one written, which a restore loads last.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(
+    run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_pages boolean := false;
+BEGIN
+    IF run.pages > 2000 THEN
+        last := least(last, coalesce(run.merged * run.pages / run.slices, run.pages) - 1);
+        EXECUTE format(
+            'SELECT count(*) = $2 - $1 + 1 FROM @extschema@.inbox_packed_%s p WHERE p.page BETWEEN $1 AND $2', run.id)
+        INTO has_pages USING coalesce(first, last), last;
+    END IF;
+    RETURN has_pages OR NOT @extschema@._inbox_lacks_claims(run);
+END $$;
+-- Merges runs, some pages at a time, because a claim must read one page of each run.
+-- Access: operator.
+
+-- Returns neighbouring runs to merge, or NULL.
+--
+-- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten
+-- runs, and each is written six times. A run expires with its newest claim, so it should cover a quarter of a retention
+-- at most, or one table of the ring. If packing has run out of tables, any two will do.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    quarter   interval := @extschema@._inbox_ring_retention() / 4;
+    is_urgent boolean := (SELECT count(*) >= 19 FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY');
+BEGIN
+    RETURN (
+        WITH ready AS (
+            SELECT r.*, row_number() OVER (ORDER BY r.generation, r.claims DESC, r.id) AS place
+            FROM @extschema@.inbox_claim_run r WHERE r.state = 'READY' AND r.id <> ALL (damaged)),
+        neighbours AS (
+            SELECT array_agg(r.id) AS ids, sum(r.claims) AS claims,
+                count(*) >= 3 AND 2 * max(r.claims) <= sum(r.claims) AS is_balanced,
+                min(r.generation) = max(r.generation) OR max(r.claimed_to) - min(r.claimed_from) <= quarter AS is_short
+            FROM ready a JOIN ready z ON z.place > a.place JOIN ready r ON r.place BETWEEN a.place AND z.place
+            GROUP BY a.place, z.place)
+        SELECT n.ids FROM neighbours n
+        WHERE n.is_short AND n.is_balanced OR is_urgent
+        ORDER BY n.is_short DESC, CASE
+            WHEN n.is_short AND n.is_balanced THEN cardinality(n.ids) END DESC NULLS LAST, n.claims
+        LIMIT 1);
+END $$;
+
+-- Returns the claim names of these runs together, or NULL if one of them may have any name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_names(runs integer[]) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF EXISTS (SELECT FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (runs) AND r.names IS NULL) THEN
+        RETURN NULL;
+    END IF;
+    RETURN @extschema@._inbox_run_names(ARRAY(
+        SELECT DISTINCT unnest(r.names) FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (runs) ORDER BY 1));
+END $$;
+
+-- Creates the run that a merge will fill. Returns NULL if there is nothing to merge.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_begin() RETURNS @extschema@.inbox_claim_run
+LANGUAGE plpgsql AS $$
+DECLARE
+    chosen  integer[] := @extschema@._inbox_merge_candidates('{}');
+    merging @extschema@.inbox_claim_run;
+BEGIN
+    IF chosen IS NOT NULL THEN     -- only now is it worth counting
+        chosen := @extschema@._inbox_merge_candidates(ARRAY(
+            SELECT r.id FROM @extschema@.inbox_claim_run r
+            WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
+    END IF;
+    IF chosen IS NOT NULL AND @extschema@._inbox_free_runs() <> '{}' THEN
+        INSERT INTO @extschema@.inbox_claim_run
+            AS r (id, state, generation, claimed_from, claimed_to, claims, pages, sources, slices, merged, names)
+        SELECT @extschema@._inbox_allocate_run(), 'MERGING', max(s.generation), min(s.claimed_from), max(s.claimed_to),
+            0, sum(s.claims)::bigint / @extschema@._inbox_page_size() + 1, chosen, 1, 0,
+            @extschema@._inbox_merge_names(chosen)
+        FROM @extschema@.inbox_claim_run s WHERE s.id = ANY (chosen)
+        RETURNING r.* INTO merging;
+    END IF;
+    RETURN merging;
+END $$;
+
+-- Returns the hashes that belong into some pages of the new run, or NULL if a source lacks claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_input(
+    merging @extschema@.inbox_claim_run, first bigint, last bigint)
+RETURNS bytea[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    source       @extschema@.inbox_claim_run;
+    source_first bigint;
+    source_last  bigint;
+    part         bytea[];
+    hashes       bytea[] := '{}';
+BEGIN
+    FOR source IN SELECT r.* FROM @extschema@.inbox_claim_run r WHERE r.id = ANY (merging.sources) LOOP
+        source_first := first * source.pages / merging.pages;
+        source_last := (last + 1) * source.pages / merging.pages;
+        IF NOT @extschema@._inbox_is_intact(source, source_first, source_last) THEN
+            RETURN NULL;
+        END IF;
+        -- The concatenation reads a page from TOAST once. Otherwise, substring() would go there for each hash.
+        EXECUTE format($query$
+            SELECT array_agg(h.hash)
+            FROM (SELECT o.hashes || '' AS hashes FROM @extschema@.inbox_packed_%s o WHERE o.page BETWEEN $1 AND $2
+                OFFSET 0) AS p
+            CROSS JOIN LATERAL (SELECT substring(p.hashes FROM i FOR 12) AS hash
+                FROM generate_series(1, length(p.hashes), 12) AS i) AS h
+            WHERE @extschema@._inbox_page(h.hash, $3) BETWEEN $4 AND $5
+              AND NOT EXISTS (
+                  SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = h.hash AND b.generation > $6)
+            $query$, source.id)
+                INTO part USING source_first, source_last, merging.pages, first, last, source.generation;
+        hashes := hashes || part;
+    END LOOP;
+    RETURN hashes;
+END $$;
+
+-- Merges about at_most claims. Returns false if there is nothing that it can do.
+-- Expects the row lock of the ring, which _inbox_pack() takes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_runs(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    merging @extschema@.inbox_claim_run;
+    first   bigint;
+    last    bigint;
+    hashes  bytea[];
+    written bigint;
+BEGIN
+    SELECT r.* INTO merging FROM @extschema@.inbox_claim_run r WHERE r.state = 'MERGING';
+    IF NOT FOUND THEN
+        merging := @extschema@._inbox_merge_begin();
+    END IF;
+    IF merging.id IS NULL OR NOT @extschema@._inbox_is_intact(merging) THEN
+        RETURN false;
+    END IF;
+
+    first := merging.merged * merging.pages / merging.slices;
+    last := least(first + at_most / @extschema@._inbox_page_size(), merging.pages) - 1;
+    hashes := @extschema@._inbox_merge_input(merging, first, last);
+    IF hashes IS NULL THEN
+        RETURN false;
+    END IF;
+    written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
+    -- With one slice for each page, the next step can have another size.
+    UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1
+    WHERE r.id = merging.id;
+    IF last + 1 = merging.pages THEN
+        UPDATE @extschema@.inbox_claim_run r SET
+            state = CASE r.id WHEN merging.id THEN 'READY' ELSE 'REPLACED' END, changed_at = clock_timestamp()
+        WHERE r.id = merging.id OR r.id = ANY (merging.sources);
+    END IF;
+    RETURN true;
+END $$;
+-- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so
+-- it does not matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- Access: operator.
+
+-- Whether new claims fill the current table. Then older ones are packed.
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
+BEGIN
+    IF ring.generation = 1 THEN
+        -- A claim from before the first rotation is not new: a dump is being restored.
+        IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id
+            LIMIT 1) < ring.sealed_at
+        THEN
+            RETURN false;
+        END IF;
+    END IF;
+    RETURN pg_relation_size(current) > 0
+        AND pg_total_relation_size(current) >= pg_size_bytes(@extschema@._inbox_read_setting('claim_table_size'));
+END $$;
+
+-- Whether the claims of the oldest table are to be packed now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_due(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ring.packed_at IS NULL AND @extschema@._inbox_is_full(ring)
+        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump
+        -- whose row of the ring will bring another salt.
+        AND ring.generation >= 2 AND ring.oldest_sealed_at > '-infinity'
+        AND cardinality(@extschema@._inbox_free_runs()) > 1     -- one must be left for merging
+        AND NOT EXISTS (     -- a subscriber of an older publication would lose the claims
+            SELECT FROM pg_publication_rel p
+            WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
+                SELECT FROM pg_publication_rel o
+                WHERE o.prpubid = p.prpubid AND o.prrelid = '@extschema@.inbox_packed_0'::regclass));
+END $$;
+
+-- Counts the rows of the oldest table, up to a limit.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_oldest(ring @extschema@.inbox_claim_ring, at_most bigint)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    claims bigint;
+BEGIN
+    EXECUTE format('SELECT count(*) FROM (SELECT FROM @extschema@.inbox_claim_%s LIMIT %L) AS c',
+        (ring.generation + 1) % 3, at_most)
+    INTO claims;
+    RETURN claims;
+END $$;
+
+-- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
+-- Expects the row lock of the ring, and locks the claims that it copies to inbox_claim_kept.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    run         integer;
+    oldest      text := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+    first       text[] := coalesce(ring.packed_to, '{"",""}');
+    last        text[];
+    claims      text;
+    hashes      bytea[];
+    names       text[];
+    pages       bigint;
+    packed_from timestamptz;
+    packed_to   timestamptz;
+BEGIN
+    EXECUTE format(
+        'SELECT ARRAY[c.consumer, c.message_id] FROM %s c WHERE (c.consumer, c.message_id) > ($1, $2)
+         ORDER BY c.consumer, c.message_id OFFSET $3 - 1 LIMIT 1', oldest) INTO last USING first[1], first[2], at_most;
+    claims := format('FROM %s c WHERE (c.consumer, c.message_id) > (%L, %L)', oldest, first[1], first[2]);
+    IF last IS NOT NULL THEN
+        claims := claims || format(' AND (c.consumer, c.message_id) <= (%L, %L)', last[1], last[2]);
+    END IF;
+    -- The lock makes sure that the claim is not being given back.
+    EXECUTE format(
+        'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
+         SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
+         %s AND num_nonnulls(c.attributes, c.processed_at, nullif(c.attempts, 0)) > 0 FOR KEY SHARE
+             ON CONFLICT DO NOTHING', claims);
+    EXECUTE format(
+        'SELECT min(c.claimed_at), max(c.claimed_at), array_agg(DISTINCT c.consumer), '
+        'array_agg(@extschema@._inbox_hash($1, c.consumer, c.message_id)) %s', claims)
+    INTO packed_from, packed_to, names, hashes USING ring.salt;
+    IF hashes IS NOT NULL THEN
+        run := @extschema@._inbox_allocate_run();
+        pages := cardinality(hashes) / @extschema@._inbox_page_size() + 1;
+        INSERT INTO @extschema@.inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages, names)
+        VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to,
+            @extschema@._inbox_write_pages(run, pages, hashes), pages, @extschema@._inbox_run_names(names));
+    END IF;
+    -- The first step, or the table is not restored yet.
+    IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN
+        ring.packed_claims := 0;
+    END IF;
+    UPDATE @extschema@.inbox_claim_ring r SET
+        packed_claims = ring.packed_claims + coalesce(cardinality(hashes), 0),
+        packed_to = last, packed_at = CASE WHEN last IS NULL THEN clock_timestamp() END
+    WHERE r.generation = ring.generation;
+    RETURN true;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+
+-- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If
+-- it has gained some, a dump was restored into it, and packing starts again.
+-- Only in that case does it lock and change the row of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_count_oldest(ring, @extschema@._inbox_statement_timeout() * 500) > ring.packed_claims THEN
+        UPDATE @extschema@.inbox_claim_ring r SET packed_at = NULL WHERE r.generation = ring.generation;
+        RETURN false;
+    END IF;
+    RETURN ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs() AND NOT EXISTS (
+        SELECT FROM @extschema@.inbox_claim_run r
+        WHERE r.state = 'READY' AND r.generation >= ring.generation - 2 AND NOT @extschema@._inbox_is_intact(r));
+END $$;
+
+-- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
+-- Takes the row lock of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    old_timeout text;
+    has_worked  boolean := false;
+BEGIN
+    IF NOT @extschema@._inbox_is_full(ring) AND ring.runs IS NULL THEN
+        RETURN false;
+    END IF;
+    -- A step that is cancelled would be repeated for ever. Ten claims take about a tenth of a millisecond.
+    at_most := greatest(500, least(at_most, @extschema@._inbox_statement_timeout() * 10));
+    old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
+    -- Keeps rotations away, and a second step at the same time.
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation FOR NO KEY UPDATE;
+    -- If the lists differ, only one of the two tables has been restored so far.
+    IF FOUND AND ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs() THEN
+        has_worked := @extschema@._inbox_packing_is_due(ring) AND @extschema@._inbox_pack_claims(ring, at_most)
+            OR @extschema@._inbox_merge_runs(at_most);
+        -- Do not wait until the old tables are emptied: a dump can miss their rows, but have the list from before.
+        UPDATE @extschema@.inbox_claim_ring r SET runs = @extschema@._inbox_ready_runs()
+        WHERE r.generation = ring.generation AND r.runs IS DISTINCT FROM @extschema@._inbox_ready_runs();
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN has_worked;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+-- Rotates the ring, and empties the tables of expired claims.
+-- Access: operator.
+
+-- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
+-- current table must have been in use for half of one, so that rotations come at regular intervals. If the current
+-- table is full, it is enough that the claims of the other one are packed.
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    -- Months and days vary in length. In seconds, this agrees with _inbox_has_expired(), which counts back from now.
+    retention interval := make_interval(
+        secs => date_part('epoch', now - (now - @extschema@._inbox_ring_retention())));
+BEGIN
+    RETURN least(
+        greatest(ring.oldest_sealed_at + retention, ring.sealed_at + retention / 2),
+        CASE
+            WHEN NOT @extschema@._inbox_is_full(ring) THEN NULL
+            WHEN ring.oldest_sealed_at = '-infinity' THEN '-infinity'
+            ELSE ring.packed_at
+        END);
+END $$;
+
+-- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its
+-- claim. Otherwise it would belong to the next claim of the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_kept_claims(claimed_to timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at <= claimed_to);
+END $$;
+
+-- Whether a rotation is due, and nobody needs the rows of the oldest table: they have expired, or every snapshot finds
+-- them in runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_rotate(ring @extschema@.inbox_claim_ring) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF clock_timestamp() < @extschema@._inbox_next_rotation(ring)
+        OR @extschema@._inbox_has_readers(('@extschema@.inbox_claim_' || (ring.generation + 1) % 3)::regclass)
+    THEN
+        RETURN false;
+    ELSIF @extschema@._inbox_has_expired(ring.oldest_sealed_at) THEN
+        RETURN ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at);
+    ELSIF ring.packed_at IS NULL THEN
+        RETURN false;
+    END IF;
+    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a
+    -- restore.
+    RETURN @extschema@._inbox_is_visible_to_all(
+            (SELECT r.xmin FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation), ring.packed_at)
+        AND @extschema@._inbox_packing_is_complete(ring);
+END $$;
+
+-- Returns the runs that nobody needs: expired ones, and those whose claims every snapshot finds in a merged run.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_claim_ring)
+RETURNS @extschema@.inbox_claim_run[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- If the lists differ, only one of the two tables has been restored so far.
+    IF ring.runs IS DISTINCT FROM @extschema@._inbox_ready_runs() THEN
+        RETURN '{}';
+    -- Citus has none, and cannot run the next statement.
+    ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(
+        SELECT r FROM @extschema@.inbox_claim_run r
+        WHERE CASE
+            WHEN EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources))
+                THEN false     -- a new run could take its table
+            WHEN @extschema@._inbox_has_expired(r.claimed_to)
+                THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
+            ELSE r.state = 'REPLACED' AND @extschema@._inbox_is_visible_to_all(r.xmin, r.changed_at) AND NOT EXISTS (
+                SELECT FROM @extschema@.inbox_claim_run m
+                WHERE m.state = 'READY' AND m.claimed_from <= r.claimed_from AND m.claimed_to >= r.claimed_to
+                  AND NOT @extschema@._inbox_is_intact(m))
+        END AND NOT @extschema@._inbox_has_readers(('@extschema@.inbox_packed_' || r.id)::regclass));
+END $$;
+
+-- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
+-- Takes the exclusive lock of that table.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring)
+RETURNS @extschema@.inbox_claim_ring
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();     -- all claims were committed before this
+    oldest regclass := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
+BEGIN
+    -- A restore does not pass the gate. Only with this lock is it certain that none has just filled the table.
+    PERFORM @extschema@._inbox_lock_table(oldest);
+    IF ring.oldest_sealed_at = '-infinity' AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
+        ring.oldest_sealed_at := now;     -- the age of these claims is unknown
+    ELSIF ring.packed_at IS NOT NULL AND ring.packed_claims = 0 AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
+        ring.packed_at := NULL;
+    ELSIF ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at) THEN
+        PERFORM @extschema@._inbox_empty_table(oldest);
+        ring.generation := ring.generation + 1;
+        ring.oldest_sealed_at := ring.sealed_at;
+        ring.sealed_at := now;
+        ring.packed_to := NULL;
+        ring.packed_at := NULL;
+        ring.packed_claims := NULL;
+    END IF;
+    RETURN ring;
+END $$;
+
+-- Empties the tables that were chosen before the gate was closed, unless something has changed since. Returns whether
+-- it has rotated.
+-- Expects the gate to be closed, and locks each table that it empties.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_chosen(
+    seen @extschema@.inbox_claim_ring, rotates boolean, old_runs @extschema@.inbox_claim_run[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    run  @extschema@.inbox_claim_run;
+BEGIN
+    IF ring IS DISTINCT FROM seen THEN     -- two rotations in a row would delete new claims
+        RETURN false;
+    END IF;
+    FOREACH run IN ARRAY old_runs LOOP
+        DELETE FROM @extschema@.inbox_claim_run r
+        WHERE r = run AND (r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to))
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources));
+        IF FOUND THEN
+            PERFORM @extschema@._inbox_empty_table(('@extschema@.inbox_packed_' || run.id)::regclass);
+            ring.runs := @extschema@._inbox_ready_runs();
+        END IF;
+    END LOOP;
+    IF rotates THEN
+        ring := @extschema@._inbox_rotate(ring);
+    END IF;
+    -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
+    ring.salt := coalesce(ring.salt, gen_random_uuid());
+    DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation <= seen.generation;
+    INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
+    RETURN ring.generation > seen.generation;
+END $$;
+
+-- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If
+-- it has locked the ring, new claims wait until this transaction ends. The arguments are the columns of
+-- inbox_housekeeping_status. This transaction must not have made a claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
+    INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring        @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    rotates     boolean := @extschema@._inbox_may_rotate(ring);
+    old_runs    @extschema@.inbox_claim_run[] := @extschema@._inbox_old_runs(ring);
+    timeout     integer := @extschema@._inbox_gate_timeout(gate_failures);
+    adapts      boolean := @extschema@._inbox_gate_adapts();
+    old_timeout text;
+BEGIN
+    rotated := false;
+    has_locked := false;
+    IF NOT rotates AND cardinality(old_runs) = 0
+        OR ring.salt IS NULL AND @extschema@._inbox_ready_runs() IS NOT NULL  -- a new salt would hide the packed claims
+        -- A transaction that has outlasted the longest timeout is stuck. Another wait would only stall the others.
+        OR adapts AND EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.holder = ANY (gate_holders))
+    THEN
+        RETURN;
+    END IF;
+    gate_failures := gate_failures + 1;
+    IF adapts AND timeout = @extschema@._inbox_gate_timeout(gate_failures) THEN
+        gate_holders := ARRAY(SELECT h.holder FROM @extschema@._inbox_gate_holders() h);
+    END IF;
+
+    old_timeout := @extschema@._inbox_set_lock_timeout(timeout::text);
+    LOCK TABLE @extschema@.inbox_claim_ring IN EXCLUSIVE MODE;
+    rotated := @extschema@._inbox_empty_chosen(ring, rotates, old_runs);
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    has_locked := true;
+    gate_failures := 0;
+    gate_holders := NULL;
+EXCEPTION     -- this releases the locks at once
+    WHEN lock_not_available OR deadlock_detected THEN
+        NULL;
+    WHEN internal_error THEN
+        IF NOT SQLERRM ^@ 'failure on connection' THEN     -- this is how Citus reports a lock timeout on another node
+            RAISE;
+        END IF;
+END $$;
+
+-- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
+-- Locks the rows that it deletes, and skips the claims that are locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring           @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    claimed_before timestamptz := clock_timestamp() - @extschema@._inbox_ring_retention();
+    has_all_runs   boolean := ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs();  -- false during a restore
+    removed        bigint;
+BEGIN
+    DELETE FROM @extschema@.inbox_claim_returned b
+    WHERE has_all_runs
+      AND b.generation <= least(ring.generation - 2, (SELECT min(r.generation) FROM @extschema@.inbox_claim_run r));
+    DELETE FROM @extschema@.inbox_claim_kept c
+    WHERE c.ctid = ANY (ARRAY(
+        SELECT k.ctid FROM @extschema@.inbox_claim_kept k WHERE k.claimed_at < claimed_before
+        ORDER BY k.claimed_at LIMIT batch_size FOR UPDATE SKIP LOCKED));
+    GET DIAGNOSTICS removed = ROW_COUNT;
+    RETURN removed;
+END $$;
+-- Finds what is wrong with the ring and its runs.
+
+-- Returns the tables of the ring and its runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_tables() RETURNS SETOF regclass
+LANGUAGE sql STABLE AS $$
+    SELECT ('@extschema@.inbox_claim_' || name)::regclass
+    FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
+    UNION ALL SELECT ('@extschema@.inbox_packed_' || i)::regclass FROM generate_series(0, 19) AS i $$;
+
+-- Housekeeping would pack only the claims that it sees, but TRUNCATE ignores row-level security.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_row_security() RETURNS void
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    hidden regclass := (SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE row_security_active(t::oid) LIMIT 1);
+BEGIN
+    IF hidden IS NOT NULL THEN
+        RAISE insufficient_privilege USING
+            MESSAGE = format('row-level security can hide claims in %s from this role', hidden),
+            HINT = 'Disable it for the tables of the inbox, or use a role with BYPASSRLS.';
+    END IF;
+END $$;
+
+-- Returns all pages of a run. The concatenation reads each from TOAST, or the caller would do so for each hash.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_run(run integer) RETURNS SETOF bytea
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN QUERY EXECUTE format('SELECT p.hashes || '''' FROM @extschema@.inbox_packed_%s p', run);
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_check_snapshot(('@extschema@.inbox_packed_' || run)::regclass);
+    END IF;
+END $$;
+
+-- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then
+-- joined as a whole. Of a large one, each row reads its page.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring)
+RETURNS TABLE (consumer text, message_id text)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    row_count bigint := (SELECT count(*) FROM @extschema@._inbox_plain_claim c WHERE c.place < 3);
+BEGIN
+    RETURN QUERY
+        WITH hashed AS MATERIALIZED (
+            SELECT c.consumer, c.message_id, @extschema@._inbox_hash(ring.salt, c.consumer, c.message_id) AS hash
+            FROM @extschema@._inbox_plain_claim c WHERE c.place NOT IN ((ring.generation + 1) % 3, 3)),
+        run AS MATERIALIZED (     -- the table of an expired one may be emptied meanwhile
+            SELECT r.*, r.claims < 20 * row_count AS is_small FROM @extschema@.inbox_claim_run r
+            WHERE r.state = 'READY' AND NOT @extschema@._inbox_has_expired(r.claimed_to)),
+        packed AS (
+            SELECT p.generation, substring(p.hashes FROM generate_series(1, length(p.hashes), 12) FOR 12) AS hash
+            FROM (SELECT r.generation, @extschema@._inbox_read_run(r.id) AS hashes FROM run r WHERE r.is_small) AS p)
+        SELECT DISTINCT f.consumer, f.message_id
+        FROM (
+            SELECT h.*, p.generation FROM hashed h JOIN packed p ON p.hash = h.hash
+            UNION ALL
+            SELECT h.*, r.generation FROM hashed h CROSS JOIN run r
+            WHERE NOT r.is_small AND @extschema@._inbox_search_run(r.id, r.pages, ARRAY[h.hash]) <> '{}') AS f
+        WHERE NOT EXISTS (
+            SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
+END $$;
+
+-- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one
+-- snapshot, which keeps housekeeping from emptying what it needs. It blocks no claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems()
+RETURNS TABLE (problem text, consumer text, message_id text)
+LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off
+SET plan_cache_mode TO force_generic_plan AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring;
+    runs bigint[] := @extschema@._inbox_ready_runs();
+BEGIN
+    PERFORM @extschema@._inbox_check_row_security();
+    RETURN QUERY
+        SELECT 'claimed twice', c.consumer, c.message_id FROM @extschema@._inbox_plain_claim c
+        WHERE c.place < 3 GROUP BY c.consumer, c.message_id HAVING count(*) > 1;
+    SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
+    IF ring.runs IS DISTINCT FROM runs THEN
+        RETURN QUERY VALUES ('the ring does not list the runs that exist', 'inbox_claim_ring', NULL);
+    ELSIF runs IS NOT NULL THEN     -- Citus never packs claims, and cannot do this
+        RETURN QUERY
+            SELECT 'packed claims are missing', 'inbox_packed_' || r.id, NULL FROM @extschema@.inbox_claim_run r
+            WHERE r.state <> 'REPLACED' AND @extschema@._inbox_lacks_claims(r);
+        RETURN QUERY SELECT 'claimed again after it was packed', p.consumer, p.message_id
+            FROM @extschema@._inbox_rows_in_runs(ring) AS p;
+    END IF;
+END $$;
+-- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
+--
+--     claim of                in the ring             in sequential_inbox_idempotence
+--     ---------------------   ---------------------   ----------------------------------------
+--     a plain consumer        under its name          no
+--     a sequence that ends    no                      yes, and it is deleted with its instance
+--     a stream                under its stream name   too, if inbox_claim() made it
+--
+-- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A
+-- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
+-- then only has old claims.
+--
+-- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
+-- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
+--
+-- For a plain consumer, the declaration and the instance are NULL, and its name stands in for the message type.
+
+-- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN chr(1) || type;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream_name(claim_name text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN claim_name ^@ chr(1);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_type_of(claim_name text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN claim_name ^@ chr(1) THEN substr(claim_name, 2) ELSE claim_name END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_names_of(type text) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY[type, @extschema@._inbox_stream_name(type)];
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_consumer(consumer text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text('consumer', consumer, 512);
+    IF @extschema@._inbox_is_stream_name(consumer) THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'consumer must not begin with the control character U+0001',
+            'Such names are reserved for the claims of streams.',
+            'Choose another name.');
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_use_ring(ordering text, was_stream boolean) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' OR was_stream;
+
+-- Returns the name under which the ring may have a claim, or NULL if it cannot have one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_name(declared @extschema@.sequence_type, type text) RETURNS text
+LANGUAGE sql IMMUTABLE AS $$
+SELECT CASE
+    WHEN (declared).name IS NULL THEN type
+    WHEN @extschema@._inbox_may_use_ring((declared).ordering, (declared).was_stream)
+        THEN @extschema@._inbox_stream_name(type)
+END $$;
+
+-- Returns the instance that has claimed a message. The ring does not know it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claiming_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.sequence_instance_id FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id = key);
+END $$;
+
+-- Whether a message has a committed claim. Raises 40001 if that was given back after the snapshot. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_claimed(declared @extschema@.sequence_type, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        -- With "=", a plan for a tiny table may as well choose the index of the instances, and then reads all claims of
+        -- the type. Only the primary key has this order.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id BETWEEN key AND key ORDER BY c.idempotence_id LIMIT 1;
+        IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
+            PERFORM FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key FOR KEY SHARE;
+        END IF;
+    END IF;
+    RETURN FOUND OR ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key);
+END $$;
+
+-- Makes sure that a message has no claim under any of these names, and returns false if it has one. Until this
+-- transaction ends, other deliveries under the name of a stream wait for it. Takes the gate, and those claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reserve_names(claim_names text[], key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        IF @extschema@._inbox_is_stream_name(name)
+            AND @extschema@._inbox_claiming_instance(@extschema@._inbox_type_of(name), key) IS NOT NULL
+        THEN
+            RETURN false;
+        ELSIF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stream_name(name) THEN
+            CONTINUE WHEN NOT @extschema@._inbox_ring_has(name, key);
+            RETURN false;
+        ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
+            RETURN false;
+        END IF;
+        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
+        -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
+        -- needs to take both names.
+        PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
+    END LOOP;
+    RETURN true;
+END $$;
+
+-- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
+-- that it comes with: one for the sequence, which arbitrates, and one for the type. Returns false if another type has
+-- the id. Takes the gate and the claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_to_type(sequence text, type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text := repeat(chr(1), 3) || type;
+BEGIN
+    IF @extschema@._inbox_insert_plain_claim(repeat(chr(1), 2) || sequence, key) THEN
+        PERFORM @extschema@._inbox_insert_plain_claim(of_type, key);
+        RETURN true;
+    END IF;
+    RETURN @extschema@._inbox_ring_has(of_type, key);
+END $$;
+
+-- Does _inbox_insert_claim() for a sequence, with the same locks.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_sequenced_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    processed timestamptz := CASE purpose WHEN 'processed' THEN clock_timestamp() END;
+BEGIN
+    IF @extschema@._inbox_is_stream(declared.ordering, declared.required_types) THEN
+        -- This raises 40001 if the claim was given back after the snapshot.
+        PERFORM FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key
+        FOR KEY SHARE;
+        IF FOUND OR NOT @extschema@._inbox_insert_plain_claim(ring_name, key, CASE purpose WHEN 'stored' THEN 0 END)
+        THEN
+            RETURN false;
+        ELSIF purpose <> 'claimed' THEN
+            RETURN true;
+        END IF;
+    ELSIF ring_name IS NOT NULL AND @extschema@._inbox_ring_has(ring_name, key) THEN
+        RETURN false;
+    END IF;
+    INSERT INTO @extschema@.sequential_inbox_idempotence (
+        message_type, idempotence_id, sequence_instance_id, processed_at)
+    VALUES (CASE WHEN @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence') THEN type END, key,
+        instance, processed)
+    ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+
+-- Inserts a claim. Waits while another transaction has the message. Returns false for a duplicate. Expects the
+-- declarations to be locked, and takes the gate.
+--
+--     purpose   'processed'   the message runs now
+--               'stored'      the caller writes a record
+--               'claimed'     inbox_claim() has made it, so inbox_fail() must be able to give it back
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, purpose text)
+RETURNS boolean
+LANGUAGE sql AS $$
+SELECT CASE
+    WHEN (declared).name IS NULL THEN @extschema@._inbox_insert_plain_claim(type, key)
+        ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
+END $$;
+
+-- Does the same with fewer statements, for a message of a stream that runs now, at READ COMMITTED. Takes the gate.
+--
+--     may_be_plain   whether a claim of the plain consumer with the name of the type also makes it a duplicate. Such a
+--                    delivery takes both names, so it has either committed by now, or will wait for this claim
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_stream_claim(type text, key text, may_be_plain boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_stream_name(type);
+    others    record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
+        RETURN false;
+    END IF;
+    SELECT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key) AS in_table,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@._inbox_plain_claim c
+            WHERE c.place < 3 AND c.consumer = type AND c.message_id = key) AS in_ring,
+        may_be_plain AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r
+            WHERE r.id >= 0 AND (type = ANY (r.names)) IS NOT FALSE) AS may_be_packed
+    INTO others;
+    IF others.in_table OR others.in_ring OR others.may_be_packed AND @extschema@._inbox_is_packed(type, key) THEN
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Gives a claim back, unless its message is processed or belongs to another instance. Expects the instance to be
+-- locked, and locks the claim.
+--
+--     is_unfinished   whether the caller knows that neither is so. The ring cannot tell for a stream, so otherwise such
+--                     a claim stays
+--     failures        the attempts that the claim had
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
+    OUT is_deleted boolean, OUT failures integer)
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    in_ring   record;
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        DELETE FROM @extschema@.sequential_inbox_idempotence c
+        WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance
+          AND c.processed_at IS NULL
+        RETURNING c.attempts INTO failures;
+    END IF;
+    is_deleted := FOUND;
+    IF ring_name IS NOT NULL AND (is_deleted OR is_unfinished OR declared.name IS NULL) THEN
+        in_ring := @extschema@._inbox_delete_plain_claim(ring_name, key, false);
+        is_deleted := is_deleted OR in_ring.is_deleted;
+        failures := coalesce(failures, in_ring.failures);
+    END IF;
+END $$;
+
+-- Deletes a claim even if its message is processed. Returns whether the ring had it. Takes the gate, and locks the
+-- claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_claim(declared @extschema@.sequence_type, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        DELETE FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    RETURN ring_name IS NOT NULL AND (@extschema@._inbox_delete_plain_claim(ring_name, key, true)).is_deleted;
+END $$;
+
+-- Returns the messages that have a committed claim in the ring. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_ring(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed text[] := @extschema@._inbox_fast_find(ring_name, keys);
+BEGIN
+    IF claimed IS NOT NULL THEN
+        RETURN claimed;
+    END IF;
+    PERFORM @extschema@._inbox_enter_ring();
+    claimed := ARRAY(
+        SELECT k.key FROM unnest(keys) AS k (key)
+        WHERE EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.place < 3 AND c.consumer = ring_name)
+          AND (SELECT true FROM @extschema@._inbox_plain_claim c
+              WHERE c.place < 3 AND c.consumer = ring_name AND c.message_id = k.key LIMIT 1));
+    IF cardinality(claimed) < cardinality(keys) THEN
+        claimed := claimed || ARRAY(SELECT p.key FROM @extschema@._inbox_find_packed(ring_name, keys) AS p);
+    END IF;
+    RETURN claimed;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_attributes(ring_name text, key text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT c.attributes FROM @extschema@._inbox_plain_claim c WHERE c.consumer = ring_name AND c.message_id = key
+        ORDER BY c.place DESC LIMIT 1);
+END $$;
+
+-- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
+-- table keeps it for a whole retention from now on. Takes the gate and the claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    current_table integer := @extschema@._inbox_enter_ring() % 3;
+    key           text;
+    annotated     jsonb;
+BEGIN
+    FOREACH key IN ARRAY ARRAY(
+        SELECT k.key FROM unnest(keys) AS k (key)
+        WHERE (
+            SELECT true FROM @extschema@._inbox_plain_claim c
+            WHERE c.place = current_table AND c.consumer = ring_name AND c.message_id = k.key) IS NULL)
+    LOOP
+        annotated := @extschema@._inbox_ring_attributes(ring_name, key);
+        PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
+        PERFORM @extschema@._inbox_insert_plain_claim(ring_name, key);
+        IF annotated IS NOT NULL THEN
+            PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, annotated);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow
+-- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes. Takes the gate and the claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed text[];
+BEGIN
+    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
+    -- current table. An older snapshot could miss that rotation.
+    IF NOT @extschema@._inbox_keeps_snapshot()
+        AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
+        AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
+    THEN
+        RETURN;
+    ELSIF stored_since > clock_timestamp() - @extschema@._inbox_read_setting('claim_retention')::interval / 10 THEN
+        claimed := @extschema@._inbox_find_in_ring(ring_name, keys);
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(claimed));
+    END IF;
+    IF keys <> '{}' THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, keys);
+    END IF;
+END $$;
+
+-- Marks the claim of a stored message as processed. Expects the instance or the record to be locked, and locks the
+-- claim.
+--
+--     stored_since   when the record was created
+--     with_time      whether a claim in the ring gets the time of processing. Such a claim is never packed
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_processed(
+    declared @extschema@.sequence_type, type text, key text, stored_since timestamptz, with_time boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+BEGIN
+    IF declared.name IS NOT NULL THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    IF FOUND OR ring_name IS NULL THEN
+        RETURN;
+    ELSIF with_time THEN
+        PERFORM @extschema@._inbox_renew_claims(ring_name, ARRAY[key]);
+        PERFORM @extschema@._inbox_update_plain_claim(ring_name, key, now, NULL, NULL);
+    ELSE
+        PERFORM @extschema@._inbox_renew_old_claims(ring_name, ARRAY[key], stored_since);
+    END IF;
+END $$;
+
+-- Keeps the number of failures in a claim, for the next failure. Expects the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c SET attempts = failures
+        WHERE c.message_type = type AND c.idempotence_id = key;
+    END IF;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_update_plain_claim(
+            CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END, key, NULL, failures, NULL);
+    END IF;
+END $$;
+
+-- Merges attributes into a claim. Returns false if there is no such claim, and raises an error if they would exceed
+-- the given size. Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotate_claim(
+    type text, key text, is_plain boolean, new_attributes jsonb, max_bytes integer)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := CASE WHEN is_plain THEN type ELSE @extschema@._inbox_stream_name(type) END;
+    merged    jsonb;
+BEGIN
+    IF NOT is_plain THEN
+        UPDATE @extschema@.sequential_inbox_idempotence c
+        SET attributes = coalesce(c.attributes || new_attributes, new_attributes)
+        WHERE c.message_type = type AND c.idempotence_id = key
+        RETURNING c.attributes INTO merged;
+    END IF;
+    IF NOT FOUND AND @extschema@._inbox_update_plain_claim(ring_name, key, NULL, NULL, new_attributes) THEN
+        merged := @extschema@._inbox_ring_attributes(ring_name, key);
+    END IF;
+    PERFORM @extschema@._inbox_check_limit('attributes', octet_length(merged::text), max_bytes, 'bytes');
+    RETURN merged IS NOT NULL;
+END $$;
+
+-- The claim of a skipped message can outlive its record, and must not say then that the message was processed. Takes
+-- the gate, and locks the claim.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_skipped(type text, key text, is_plain boolean) RETURNS boolean
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_annotate_claim(type, key, is_plain, '{"inbox_skipped": true}', NULL) $$;
+
+-- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
+-- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that
+-- only looks like a new one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    own   bigint := pg_current_xact_id()::text;
+    later bigint := writer::text::bigint - own & 4294967295;     -- an xid has 32 bits
+BEGIN
+    RETURN later < 2147483648 AND pg_xact_status((own + later)::text::xid8) = 'in progress';
+EXCEPTION
+    WHEN invalid_parameter_value THEN
+        RETURN false;
+END $$;
+
+-- Whether this transaction has written the claim of a message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_claim(
+    declared @extschema@.sequence_type, type text, key text, instance bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    ring_name text := @extschema@._inbox_ring_name(declared, type);
+    writer    xid;
+BEGIN
+    SELECT c.xmin INTO writer
+    FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.message_type = type AND c.idempotence_id = key AND c.sequence_instance_id = instance;
+    IF NOT FOUND AND ring_name IS NOT NULL THEN
+        SELECT c.xmin INTO writer FROM (
+            SELECT o.xmin FROM @extschema@.inbox_claim_0 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_1 o WHERE o.consumer = ring_name AND o.message_id = key
+            UNION ALL
+            SELECT o.xmin FROM @extschema@.inbox_claim_2 o WHERE o.consumer = ring_name AND o.message_id = key) AS c;
+    END IF;
+    RETURN writer IS NOT NULL AND @extschema@._inbox_is_own_write(writer);
+END $$;
+
+-- Whether the ring has claims of this name.
+--
+--     or_packed   whether a run that may have the name counts, too
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = claim_name)
+        OR or_packed AND EXISTS (
+            SELECT FROM @extschema@.inbox_claim_run r WHERE (claim_name = ANY (r.names)) IS NOT FALSE);
+END $$;
+
+-- Returns the packed claims of a message that have no row, and between which times they were made.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_packed_claims(type text, key text)
+RETURNS TABLE (kind text, claimed_from timestamptz, claimed_to timestamptz)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY @extschema@._inbox_names_of(type) LOOP
+        kind := CASE name WHEN type THEN 'consumer' ELSE 'sequence' END;
+        FOR claimed_from, claimed_to IN SELECT p.claimed_from, p.claimed_to
+            FROM @extschema@._inbox_find_packed(name, ARRAY[key]) AS p (id) LOOP
+            CONTINUE WHEN kind = 'sequence' AND @extschema@._inbox_claiming_instance(type, key) IS NOT NULL;
+            CONTINUE WHEN EXISTS (
+                SELECT FROM @extschema@._inbox_plain_claim c WHERE c.consumer = name AND c.message_id = key);
+            RETURN NEXT;
+        END LOOP;
+    END LOOP;
+END $$;
+
+-- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its
+-- instance would be a duplicate, although nobody has handled it. The DELETE has locked the instance; this locks the
+-- claims.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    unfinished record;
+BEGIN
+    FOR unfinished IN
+        SELECT @extschema@._inbox_stream_name(m.message_type) AS ring_name, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m
+        JOIN @extschema@.sequence_type s ON s.name = OLD.name
+            AND @extschema@._inbox_may_use_ring(s.ordering, s.was_stream)
+        WHERE m.sequence_instance_id = OLD.id AND m.state NOT IN ('FAILED', 'SKIPPED')
+    LOOP
+        PERFORM @extschema@._inbox_delete_plain_claim(unfinished.ring_name, unfinished.key, false);
+    END LOOP;
+    RETURN OLD;
+END $$;
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+        CREATE OR REPLACE TRIGGER sequence_instance_give_back BEFORE DELETE ON @extschema@.sequence_instance
+            FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_give_back_claims();
+    ELSIF EXISTS (
+        SELECT FROM pg_trigger t
+        WHERE t.tgrelid = '@extschema@.sequence_instance'::regclass AND t.tgname = 'sequence_instance_give_back')
+    THEN
+        DROP TRIGGER sequence_instance_give_back ON @extschema@.sequence_instance;
+    END IF;
+END $$;
+-- The claim store for many claims at once. store.sql says where a claim lives. As in ordering/batch.sql, the parameter
+-- ns selects messages from the parallel arrays of a batch.
+
+-- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
+-- ones. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sorted(consumer text, keys text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_insert_plain_claims(
+        consumer, ARRAY(SELECT DISTINCT key COLLATE "C" FROM unnest(keys) AS key ORDER BY 1));
+END $$;
+
+-- Returns the messages that have a committed claim in sequential_inbox_idempotence.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_in_table(declared @extschema@.sequence_type, type text, keys text[])
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT k.key FROM unnest(keys) AS k (key)
+        WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
+            ORDER BY c.idempotence_id LIMIT 1) AND (
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
+            WHERE c.message_type = type AND c.idempotence_id BETWEEN k.key AND k.key
+            ORDER BY c.idempotence_id LIMIT 1));
+END $$;
+
+-- Returns the types of the selected messages, sorted. Callers loop over this array, and not with FOR over a query: its
+-- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF types[1] = ALL (types) AND ns <> '{}' THEN
+        RETURN ARRAY[types[1]];
+    END IF;
+    RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
+END $$;
+
+-- Returns for the selected messages whether they have a committed claim, and NULL for the others. It keeps the gate of
+-- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
+    declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    claimed   boolean[] := array_fill(
+        CASE cardinality(ns) WHEN cardinality(keys) THEN false END, ARRAY[cardinality(keys)]);
+    type      text;
+    some_keys text[];
+    known     text[];
+    lookup    jsonb;
+    i         integer;
+BEGIN
+    FOREACH i IN ARRAY CASE WHEN cardinality(ns) < cardinality(keys) THEN ns ELSE '{}' END LOOP
+        claimed[i] := false;
+    END LOOP;
+    FOREACH type IN ARRAY @extschema@._inbox_types_in(types, ns) LOOP
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n WHERE types[n] = type);
+        known := @extschema@._inbox_find_in_table(declared, type, some_keys);
+        IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
+            known := known || @extschema@._inbox_find_in_ring(@extschema@._inbox_ring_name(declared, type), some_keys);
+        END IF;
+        CONTINUE WHEN known = '{}';
+        lookup := jsonb_object(known, known);     -- a join of two arrays could compare each pair
+        FOREACH i IN ARRAY ns LOOP
+            claimed[i] := claimed[i] OR types[i] = type AND jsonb_exists(lookup, keys[i]);
+        END LOOP;
+    END LOOP;
+    RETURN claimed;
+END $$;
+
+-- Whether one of the selected messages may be claimed or stored under one of these claim names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_is_known_as(claim_names text[], keys text[], ns integer[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    name      text;
+    some_keys text[];
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        some_keys := ARRAY(SELECT keys[n] FROM unnest(ns) AS n);
+        PERFORM FROM unnest(some_keys) AS k (key)
+        WHERE @extschema@._inbox_is_stream_name(name) AND coalesce(
+            (SELECT true FROM @extschema@.sequential_inbox_idempotence c
+                WHERE c.message_type = @extschema@._inbox_type_of(name) AND c.idempotence_id = k.key),
+            (SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.message_type = @extschema@._inbox_type_of(name) AND m.idempotence_id = k.key LIMIT 1));
+        IF FOUND OR @extschema@._inbox_find_in_ring(name, some_keys) <> '{}' THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RETURN false;
+END $$;
+
+-- Does _inbox_insert_claim() for the selected messages, which _inbox_are_claimed() has not found, sorted by key. Those
+-- whose state is PROCESSED are marked so. Raises unique_violation if another transaction has claimed one since. Expects
+-- the gate, and the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_claims(
+    declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], ns integer[], states text[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    in_ring   boolean := declared.name IS NULL
+        OR @extschema@._inbox_is_stream(declared.ordering, declared.required_types);
+    type      text;
+    some_keys text[];
+    failures  integer[];
+BEGIN
+    FOREACH type IN ARRAY CASE WHEN in_ring THEN @extschema@._inbox_types_in(types, ns) ELSE '{}' END LOOP
+        SELECT array_agg(c.key), array_agg(c.attempts) INTO some_keys, failures
+        FROM (
+            SELECT keys[p.n] COLLATE "C", CASE WHEN declared.name IS NOT NULL AND p.state <> 'PROCESSED' THEN 0 END
+            FROM unnest(ns, states) AS p (n, state) WHERE types[p.n] = type ORDER BY 1) AS c (key, attempts);
+        PERFORM @extschema@._inbox_insert_new_claims(@extschema@._inbox_ring_name(declared, type), some_keys, failures);
+    END LOOP;
+    IF NOT in_ring THEN
+        INSERT INTO @extschema@.sequential_inbox_idempotence (
+            message_type, idempotence_id, sequence_instance_id, processed_at)
+        SELECT types[p.n], keys[p.n], instances[p.n], CASE p.state WHEN 'PROCESSED' THEN now END
+        FROM unnest(ns, states) AS p (n, state)
+        WHERE @extschema@._inbox_has_unique_key('@extschema@.sequential_inbox_idempotence')
+        ORDER BY types[p.n] COLLATE "C", keys[p.n] COLLATE "C";
+    END IF;
+END $$;
+
+-- Does _inbox_mark_processed() for messages of one type. Expects their instances or records to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_all_processed(
+    declared @extschema@.sequence_type, type text, keys text[], stored_since timestamptz)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    in_table text[] := @extschema@._inbox_find_in_table(declared, type, keys);
+    key      text;
+BEGIN
+    -- With "= ANY (keys)", a plan that was made for an empty table would read all claims of the type.
+    FOREACH key IN ARRAY in_table LOOP
+        UPDATE @extschema@.sequential_inbox_idempotence c SET processed_at = now
+        WHERE c.message_type = type AND c.idempotence_id = key;
+    END LOOP;
+    IF in_table <> '{}' THEN
+        keys := ARRAY(SELECT unnest(keys) EXCEPT SELECT unnest(in_table));
+    END IF;
+    IF @extschema@._inbox_ring_name(declared, type) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_renew_old_claims(@extschema@._inbox_ring_name(declared, type), keys, stored_since);
+    END IF;
+END $$;
+
+-- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
+-- Locks only those claims.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
+    type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    old text[];
+BEGIN
+    SELECT CASE WHEN count(*) = batch_size THEN max(c.idempotence_id) END,
+        array_agg(c.idempotence_id)
+            FILTER (WHERE coalesce(c.processed_at, c.created_at) < claimed_before AND NOT EXISTS (
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = c.idempotence_id AND m.sequence_instance_id IS NOT NULL))
+    INTO last, old
+    FROM (
+        SELECT o.* FROM @extschema@.sequential_inbox_idempotence o
+        WHERE o.message_type = type AND o.idempotence_id > after
+        ORDER BY o.idempotence_id
+        LIMIT batch_size) AS c;
+    -- The range limits the index scan if the plan uses "= ANY" only as a filter.
+    DELETE FROM @extschema@.sequential_inbox_idempotence c
+    WHERE c.message_type = type AND c.idempotence_id BETWEEN old[1] AND old[cardinality(old)]
+      AND c.idempotence_id = ANY (old)
+      AND coalesce(c.processed_at, c.created_at) < claimed_before;
+    GET DIAGNOSTICS removed = ROW_COUNT;
+END $$;
+
+-- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim
+-- in this table. Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of
+-- a round through all ids. Returns whether a tenth of those had expired: then another call pays off, and so expired
+-- rows never take more than about that share. Locks the expired claims and the cursor.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now            timestamptz := clock_timestamp();
+    ring_retention interval := @extschema@._inbox_read_setting('claim_retention');
+    stream         record;
+    part           record;
+    more           boolean := false;
+BEGIN
+    FOR stream IN
+        SELECT coalesce(t.message_type, s.name) AS type, c.idempotence_id AS cursor,
+            now - greatest(ring_retention,
+                @extschema@._inbox_stream_retention(s.ordering, s.required_types, s.retention)) AS before
+        FROM @extschema@.sequence_type s
+        LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
+        LEFT JOIN @extschema@._inbox_expiry_cursor c ON c.message_type = coalesce(t.message_type, s.name)
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
+          AND (t.message_type IS NOT NULL
+              OR NOT EXISTS (SELECT FROM @extschema@.sequence_message_type o WHERE o.message_type = s.name))
+        ORDER BY 1
+    LOOP
+        part := @extschema@._inbox_expire_claim_range(stream.type, '', stream.before, batch_size);
+        more := more OR part.removed * 10 >= batch_size;
+        CONTINUE WHEN part.last IS NULL;
+        part := @extschema@._inbox_expire_claim_range(
+            stream.type, coalesce(stream.cursor, part.last), stream.before, batch_size);
+        more := more OR part.removed * 10 >= batch_size;
+        INSERT INTO @extschema@._inbox_expiry_cursor (message_type, idempotence_id) VALUES (stream.type, part.last)
+        ON CONFLICT (message_type) DO UPDATE SET idempotence_id = EXCLUDED.idempotence_id;
+    END LOOP;
+    RETURN more;
+END $$;
+-- Views of the claim store. store.sql says where a claim lives.
+
+-- The claims that know their instance. Other layers use the next two views.
+CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
+SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at, c.attributes
+FROM @extschema@.sequential_inbox_idempotence c;
+
+-- The types that are processed or skipped in an instance, once for each message.
+CREATE OR REPLACE VIEW @extschema@._inbox_processed AS
+SELECT c.sequence_instance_id AS instance, c.message_type AS type,
+    (c.attributes @> '{"inbox_skipped": true}') IS TRUE AS is_skipped
+FROM @extschema@._inbox_instance_claim c
+WHERE c.processed_at IS NOT NULL;
+
+-- Since when the retention of each claim in an instance runs.
+CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
+SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
+FROM @extschema@._inbox_instance_claim c;
+
+-- A message of a stream is processed unless it is stored. If its claim has 0 attempts, it was stored earlier, and
+-- the time is unknown. The second comparison of the names lets the join start from the message.
+CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
+SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
+    coalesce(c.processed_at, CASE WHEN m.id IS NULL AND c.attempts IS DISTINCT FROM 0 THEN c.claimed_at END)
+        AS processed_at
+FROM @extschema@._inbox_plain_claim c
+LEFT JOIN @extschema@.sequenced_message m ON m.message_type = substr(c.consumer, 2)
+    AND c.consumer = chr(1) || m.message_type
+    AND m.idempotence_id = c.message_id AND num_nonnulls(m.sequence_instance_id) = 1
+WHERE c.consumer ^@ chr(1)
+  AND (c.place = 3
+      OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id)
+          IS NULL)
+  AND (SELECT true FROM @extschema@.sequential_inbox_idempotence o
+       WHERE o.message_type = substr(c.consumer, 2) AND o.idempotence_id = c.message_id) IS NULL;
+
+-- Each claim that has a row, once. The indexes find a message by id2 and "name = ANY (_inbox_names_of(id1))". These
+-- views call no function, so that SELECT on inbox_claims is enough to read it.
+CREATE OR REPLACE VIEW @extschema@._inbox_claim AS
+SELECT 'sequence' AS kind, false AS has_stream_name, c.message_type AS name, c.idempotence_id AS id2,
+    c.created_at AS claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@.sequential_inbox_idempotence c
+UNION ALL
+SELECT 'consumer', false, c.consumer, c.message_id, c.claimed_at, c.attributes, NULL, c.processed_at
+FROM @extschema@._inbox_plain_claim c
+WHERE NOT c.consumer ^@ chr(1)
+  AND (c.place = 3
+      OR (SELECT true FROM @extschema@.inbox_claim_kept k WHERE k.consumer = c.consumer AND k.message_id = c.message_id)
+          IS NULL)
+UNION ALL
+SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
+
+-- Through the join, an index finds the claims of a stream by id1.
+CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
+SELECT c.kind, c.name AS id1, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM @extschema@._inbox_claim c WHERE NOT c.has_stream_name
+UNION ALL
+SELECT 'sequence', t.message_type, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
+FROM (
+    SELECT d.message_type FROM @extschema@.sequence_message_type d
+    UNION SELECT s.name FROM @extschema@.sequence_type s
+    UNION SELECT f.message_type FROM @extschema@.sequence_former_type f) AS t
+JOIN @extschema@._inbox_stream_claim c ON c.name = chr(1) || t.message_type;
+COMMENT ON VIEW @extschema@.inbox_claims IS
+    'All claims that have a row. Packed ones are only hashes: inbox_lookup() finds them, and inbox_claim_run has '
+    'their number';
+SELECT @extschema@._inbox_comment_columns('inbox_claims', 'inbox_claim_0',
+    'kind', 'consumer or sequence',
+    'id1', 'the consumer, or the message type',
+    'id2', 'the message id, or the idempotence id',
+    'sequence_instance_id', 'the sequence instance; NULL for a plain consumer',
+    'processed_at',
+        'when the inbox handed the message out or an operator skipped it; NULL: not yet, or the time was not '
+        'recorded. inbox_lookup() has the state',
+    'attributes', 'what inbox_annotate() stored, and inbox_skipped for a skipped message');
+
+-- A loose index scan of the claims: one lookup for each name.
+CREATE OR REPLACE VIEW @extschema@.inbox_consumers AS
+WITH RECURSIVE consumer (name) AS (
+    SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer >= chr(2)
+    UNION ALL
+    SELECT (SELECT min(p.consumer) FROM @extschema@._inbox_plain_claim p WHERE p.consumer > c.name) FROM consumer c
+    WHERE c.name IS NOT NULL)
+SELECT c.name, p.paused_at
+FROM (
+    SELECT c.name FROM consumer c WHERE c.name IS NOT NULL
+    UNION
+    SELECT m.message_type FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id IS NULL AND m.state <> 'SKIPPED'
+    UNION (
+        SELECT p.consumer FROM @extschema@.inbox_paused_consumer p
+        EXCEPT SELECT s.name FROM @extschema@.sequence_type s)) AS c
+LEFT JOIN @extschema@.inbox_paused_consumer p ON p.consumer = c.name;
+COMMENT ON VIEW @extschema@.inbox_consumers IS
+    'Plain consumers that have stored messages or claims that are not packed, or are paused';
+COMMENT ON COLUMN @extschema@.inbox_consumers.paused_at IS 'when inbox_pause() paused it; NULL: it is not paused';
+COMMENT ON COLUMN @extschema@.inbox_consumers.name IS 'the name of the consumer';
+-- Reading declarations. A public function reads its declaration once, and passes it on.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE undefined_object USING
+        MESSAGE = format('%s "%s" is not declared', kind, @extschema@._inbox_shorten(name)),
+        HINT = CASE kind
+            WHEN 'sequence' THEN 'Check the name, or declare it with inbox_declare_sequence().'
+            ELSE 'Call inbox_declare_sequence() with this type and all others of its sequence. '
+                'A sequence without types needs ordering => ''arrival'' or ''position''.'
+        END;
+END $$;
+
+-- Locks the table sequence_instance in ROW EXCLUSIVE mode, which keeps all declarations as they are until the
+-- transaction ends. Returns true. On Citus, LOCK TABLE would involve all nodes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state WHERE false;
+    RETURN true;
+END $$;
+
+-- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
+-- Expects the declarations to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration(sequence text) RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    IF sequence IS NULL THEN
+        RETURN NULL;
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
+        -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
+        PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
+    END IF;
+    SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence;
+    RETURN declared;
+END $$;
+
+-- Whether a stream is declared without types. All its messages then have its name as their type.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_untyped(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+SELECT (declared).name IS NOT NULL AND @extschema@._inbox_is_stream((declared).ordering, (declared).required_types)
+    AND jsonb_array_length((declared).messages) <= 1
+    AND coalesce((declared).messages -> 0 ->> 'type' = (declared).name, true) $$;
+
+-- Returns the sequence of a message type, or NULL if the type is not declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sequence_of(type text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    sequence text;
+    namesake @extschema@.sequence_type;
+BEGIN
+    SELECT t.sequence_name INTO sequence FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    IF NOT FOUND THEN
+        SELECT s.* INTO namesake FROM @extschema@.sequence_type s WHERE s.name = type;
+        sequence := CASE WHEN @extschema@._inbox_is_untyped(namesake) THEN type END;
+    END IF;
+    RETURN sequence;
+END $$;
+
+-- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it.
+-- Returns whether the type is declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_type(sequence text, type text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    owner text := @extschema@._inbox_sequence_of(type);
+BEGIN
+    IF owner <> sequence THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('message type "%s" does not belong to sequence "%s"', @extschema@._inbox_shorten(type),
+                @extschema@._inbox_shorten(sequence)),
+            format('It belongs to sequence "%s".', @extschema@._inbox_shorten(owner)),
+            'Pass the sequence of this type, or declare a new type for yours. Renaming a type forgets its ids.');
+    END IF;
+    RETURN owner IS NOT NULL;
+END $$;
+
+-- While a sequence is only recorded, no message waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_recording(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql AS $$ SELECT coalesce((declared).recording_until > clock_timestamp(), false) $$;
+-- Sequence instances: finding, locking and reopening them.
+
+-- Raises 23503, or 22004 for a NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_instance_id', instance::text, 20);
+    RAISE foreign_key_violation USING
+        MESSAGE = format('sequence instance %s does not exist', instance),
+        DETAIL = 'Its retention is over, or there was never one of this id.',
+        HINT = 'Call inbox_sequence() again and use the id that it returns.';
+END $$;
+
+-- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
+-- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Each version
+-- of the row slows down the next call, so a local setting spares repeated UPDATEs. Returns NULL if there is no such
+-- row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    mark   text := '@extschema@.' || instance;
+    locked @extschema@.sequence_instance;
+BEGIN
+    IF current_setting('inbox.locked_instance', true) = mark THEN
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
+    ELSIF instance IS NOT NULL THEN
+        UPDATE @extschema@.sequence_instance i SET state = i.state WHERE i.id = instance RETURNING i.* INTO locked;
+        mark := set_config('inbox.locked_instance', mark, true);
+    END IF;
+    RETURN locked;
+END $$;
+
+-- Locks an instance that the caller of a public function has named. It must exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_given_instance(instance bigint) RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
+BEGIN
+    IF locked.id IS NULL THEN
+        PERFORM @extschema@._inbox_raise_no_instance(instance);
+    END IF;
+    RETURN locked;
+END $$;
+
+-- Returns the retain_until of an instance that is opened now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_expiry(declared @extschema@.sequence_type) RETURNS timestamptz
+LANGUAGE sql AS $$
+SELECT CASE
+    WHEN @extschema@._inbox_is_stream((declared).ordering, (declared).required_types) THEN 'infinity'
+        ELSE clock_timestamp() + (declared).retention
+END $$;
+
+-- Returns the next_position of a new instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_position(declared @extschema@.sequence_type) RETURNS bigint
+LANGUAGE sql IMMUTABLE AS $$ SELECT CASE (declared).ordering WHEN 'position' THEN 1 END $$;
+
+-- Creates the instance of a context, which is then locked. Returns NULL if another transaction was faster.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instance(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry   timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first    bigint := @extschema@._inbox_first_position(declared);
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
+    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
+    VALUES (declared.name, context, expiry, first)
+    ON CONFLICT DO NOTHING
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
+-- Locks the instance of a context, and creates it if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_context(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    WHILE instance.id IS NULL LOOP
+        UPDATE @extschema@.sequence_instance i SET state = i.state
+        WHERE i.name = declared.name AND i.context_id = context
+        RETURNING i.* INTO instance;
+        IF NOT FOUND THEN
+            instance := @extschema@._inbox_create_instance(declared, context);
+        END IF;
+    END LOOP;
+    RETURN instance;
+END $$;
+
+-- Locks the instance of a context without waiting for a running handler, and creates it if there is none.
+--
+--     is_busy   whether another transaction has the lock. The instance is then only kept from being deleted
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_context(
+    declared @extschema@.sequence_type, context text, OUT instance @extschema@.sequence_instance, OUT is_busy boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    is_busy := false;
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE i.id = (
+        SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+        FOR NO KEY UPDATE SKIP LOCKED)
+    RETURNING i.* INTO instance;
+    IF NOT FOUND THEN
+        SELECT i.* INTO instance FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context
+        FOR KEY SHARE;
+        is_busy := FOUND;
+    END IF;
+    IF instance.id IS NULL THEN
+        instance := @extschema@._inbox_create_instance(declared, context);
+    END IF;
+    IF instance.id IS NULL THEN
+        instance := @extschema@._inbox_lock_context(declared, context);
+    END IF;
+END $$;
+
+-- Creates the instances that the selected messages of a batch lack, sorted by context. Expects the declarations to be
+-- locked. The new rows stay locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_create_instances(
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry  timestamptz := @extschema@._inbox_instance_expiry(declared);
+    first   bigint := @extschema@._inbox_first_position(declared);
+    missing text[] := ARRAY(
+        SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
+BEGIN
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
+    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    ON CONFLICT DO NOTHING;
+END $$;
+
+-- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
+-- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
+-- deadlock. A missing instance is created before either lock, because its creation locks it, and inbox_sequence() does
+-- that first, too. An arrival stream at READ COMMITTED needs no instance for the new context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(
+    declared @extschema@.sequence_type, context text, type text, key text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+    new bigint;
+BEGIN
+    SELECT m.sequence_instance_id INTO old
+    FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    IF FOUND THEN
+        SELECT i.id INTO new FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
+        IF new IS NULL AND (declared.ordering <> 'arrival' OR @extschema@._inbox_keeps_snapshot()) THEN
+            PERFORM @extschema@._inbox_create_instances(declared, ARRAY[context], NULL, '{1}');
+        END IF;
+        PERFORM @extschema@._inbox_lock_instance(least(old, new));
+        PERFORM @extschema@._inbox_lock_instance(old);
+    END IF;
+END $$;
+
+-- Whether an instance has ended before it was complete. It then rejects messages whose predecessors are missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_cut_off(instance @extschema@.sequence_instance) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT (instance).state = 'EXPIRED' OR (instance).closed_by_operator $$;
+
+-- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    expiry timestamptz;
+BEGIN
+    IF instance.state <> 'OPEN' THEN
+        expiry := @extschema@._inbox_instance_expiry(declared);
+        UPDATE @extschema@.sequence_instance i
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false,
+            retain_until = greatest(i.retain_until, expiry)
+        WHERE i.id = instance.id
+        RETURNING i.* INTO instance;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Closes locked instances that are complete. An empty line has no claims to keep, but somebody may have just asked for
+-- its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(declared @extschema@.sequence_type, instances bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + CASE declared.ordering WHEN 'arrival' THEN '1 hour' ELSE declared.retention END;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET
+        state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),
+        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END
+    WHERE i.id = ANY (instances);
+END $$;
+
+-- Groups the messages with these subscripts by their instances, in the order of the batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_by_instance(instances bigint[], subscripts integer[])
+RETURNS TABLE (instance bigint, ns integer[])
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT instances[n], array_agg(n ORDER BY n) FROM unnest(subscripts) AS n WHERE instances[n] IS NOT NULL
+    GROUP BY 1 $$;
+-- What is stored for an instance, its line, and what is due. The head of a line is its first READY message.
+
+-- A dead letter is a failed message that nothing will retry. With RETURN, the collation would not match the indexes.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_dead(state text, next_attempt_at timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT state = 'FAILED' AND next_attempt_at IS NULL $$;
+
+-- What can be handed out or decided, in one queue for each state and one for leases. A lease moves the due time. READY
+-- and INCOMING messages are due whatever the clock says, so their time only orders them. A READY message behind the
+-- head has no next_attempt_at and is not here, although a former head may be.
+--
+-- Each type has its own queues, apart from those of a plain consumer with the same name. An invalid message can have
+-- any type, so it is queued under the name of its consumer. Thus no consumer meets the messages of another.
+CREATE OR REPLACE VIEW @extschema@._inbox_due AS
+SELECT m.id, m.message_type, m.sequence_instance_id AS instance, m.state, m.next_attempt_at,
+    CASE WHEN m.leased_until IS NOT NULL OR m.leased_alone THEN 'LEASED' ELSE m.state END AS queue,
+    coalesce(m.leased_until, m.next_attempt_at) AS due_at,
+    coalesce(m.invalid ->> 'consumer', m.message_type) AS queued_under,
+    m.sequence_instance_id IS NULL AS is_plain
+FROM @extschema@.sequenced_message m WHERE m.next_attempt_at IS NOT NULL;
+
+-- Returns the names under which the messages of these sequences and plain consumers are queued.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_types(consumers text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT unnest(consumers)
+        UNION SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = ANY (consumers));
+END $$;
+
+-- With IS TRUE, the next two conditions only match their own indexes.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state = 'FAILED' AND m.next_attempt_at IS NOT NULL) IS TRUE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming AS
+SELECT m.id, m.sequence_instance_id AS instance, coalesce(m.arrival_id, m.id) AS arrival, m.message_type, m.position
+FROM @extschema@.sequenced_message m
+WHERE (m.state = 'INCOMING') IS TRUE;
+
+-- The same rows, for searches by other keys. With IS FALSE, they only match their own indexes, too.
+CREATE OR REPLACE VIEW @extschema@._inbox_retries_by_time AS
+SELECT m.id, m.sequence_instance_id AS instance, m.position, m.next_attempt_at FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'FAILED' OR m.next_attempt_at IS NULL) IS FALSE;
+
+CREATE OR REPLACE VIEW @extschema@._inbox_incoming_by_type AS
+SELECT m.message_type, m.sequence_instance_id AS instance FROM @extschema@.sequenced_message m
+WHERE (m.state <> 'INCOMING') IS FALSE;
+
+-- A poll writes its lease only into the READY messages and the last message of a run. This view has the last ones,
+-- whose leases also cover the WAITING messages before them.
+CREATE OR REPLACE VIEW @extschema@._inbox_run_end AS
+SELECT m.sequence_instance_id AS instance, m.position, m.leased_until FROM @extschema@.sequenced_message m
+WHERE m.leased_until IS NOT NULL AND (m.state = 'WAITING') IS TRUE;
+
+-- Each column reads one or two entries of an index, and only if a query uses it. Unlike min() and max(), ORDER BY with
+-- LIMIT does so even in a plan that was made while the table was empty.
+CREATE OR REPLACE VIEW @extschema@._inbox_line AS
+SELECT i.id, i.state, i.next_position, i.processed_ahead,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id ORDER BY m.state DESC LIMIT 1) IS NULL AS is_empty,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' LIMIT 1) IS TRUE AS has_failed,
+    (SELECT true FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'INCOMING' LIMIT 1) IS TRUE AS has_incoming,
+    (SELECT m.id FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = i.id AND m.state = 'READY'
+     ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1) AS head,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'WAITING' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_waiting,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'READY' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_ready,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'FAILED' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_failed,
+    (SELECT m.position FROM @extschema@.sequenced_message m
+     WHERE m.sequence_instance_id = i.id AND m.state = 'SKIPPED' AND m.position > 0
+     ORDER BY m.position DESC LIMIT 1) AS last_skipped,
+    (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = i.id ORDER BY r.position LIMIT 1) IS TRUE
+        AS has_retry,
+    i.name, i.context_id
+FROM @extschema@.sequence_instance i;
+
+-- Whether an instance has a message that will still be processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_unfinished(instance bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_stores(instance) THEN
+        RETURN false;
+    END IF;
+    RETURN @extschema@._inbox_stores(instance, 'WAITING')
+        OR (SELECT l.head IS NOT NULL OR l.has_incoming OR l.has_retry FROM @extschema@._inbox_line l
+            WHERE l.id = instance);
+END $$;
+
+-- Announces that these instances have READY messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_notify(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_read_setting('notify')::boolean THEN
+        PERFORM pg_notify('sequential_inbox', i.id::text) FROM unnest(instances) AS i (id) WHERE i.id IS NOT NULL;
+    END IF;
+END $$;
+
+-- Makes the heads of these lines due. Call it when a head may have changed. Expects the instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_promote_heads(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = m.state_changed_at
+    WHERE m.next_attempt_at IS NULL AND m.id = ANY (ARRAY(
+        SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id)));
+END $$;
+
+-- Marks messages as READY. Expects the instances to be locked.
+--
+--     are_heads   whether the caller knows that each is then the head of its line, which is cheaper
+--     due_since   the earlier due time that a retry keeps
+CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_ready(
+    instances bigint[], messages bigint[], are_heads boolean, due_since timestamptz DEFAULT NULL)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    since        timestamptz := least(clock_timestamp(), due_since);
+    former_heads bigint[];
+BEGIN
+    IF NOT are_heads THEN
+        former_heads := ARRAY(
+            SELECT (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) FROM unnest(instances) AS i (id));
+    END IF;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'READY', rejected = false, rejected_because = NULL, state_changed_at = since,
+        next_attempt_at = CASE WHEN are_heads THEN since END,
+        leased_until = coalesce(m.leased_until, (
+            SELECT e.leased_until FROM @extschema@._inbox_run_end e
+            WHERE e.instance = m.sequence_instance_id AND e.position > m.position AND m.state = 'WAITING'
+            ORDER BY e.position LIMIT 1))
+    WHERE m.id = ANY (messages);
+    IF NOT are_heads THEN
+        PERFORM @extschema@._inbox_promote_heads(instances);
+        -- Each poll would read those that were overtaken.
+        UPDATE @extschema@.sequenced_message m SET next_attempt_at = NULL
+        WHERE m.id = ANY (former_heads)
+          AND m.id <> (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = m.sequence_instance_id);
+    END IF;
+    PERFORM @extschema@._inbox_notify(instances);
+END $$;
+
+-- Ends the lease of a message and of its context, so that the next poll starts again at the head. Expects the instance
+-- to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_lease(instance bigint, stored bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET leased_until = NULL, leased_alone = false
+    WHERE m.id = ANY (stored || ARRAY(
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance AND o.leased_until IS NOT NULL));
+END $$;
+-- The records of stored messages, in sequenced_message. A message that is not stored yet is passed as such a row
+-- without an id. Its payload is a separate argument, because PL/pgSQL copies a row at each call.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_new_message(
+    type text, key text, place bigint, message_key bytea, headers jsonb)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+BEGIN
+    message.message_type := type;
+    message.idempotence_id := key;
+    message.position := place;
+    message.message_key := message_key;
+    message.headers := headers;
+    message.is_tombstone := false;
+    RETURN message;
+END $$;
+
+-- Returns a stored message without its content, which then need not be written again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_without_content(stored @extschema@.sequenced_message)
+RETURNS @extschema@.sequenced_message
+LANGUAGE sql AS $$
+SELECT @extschema@._inbox_new_message((stored).message_type, (stored).idempotence_id, (stored).position, NULL, NULL) $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_size(payload bytea, message_key bytea, headers jsonb) RETURNS bigint
+LANGUAGE sql IMMUTABLE RETURN coalesce(octet_length(payload), 0)::bigint + coalesce(octet_length(message_key), 0)
+    + coalesce(octet_length(headers::text), 0);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_message(type text, key text, is_plain boolean)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+BEGIN
+    SELECT m.* INTO message FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = is_plain;
+    RETURN message;
+END $$;
+
+-- Returns the instance that stores a message, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_storing_instance(type text, key text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_is_stored(type, key) THEN     -- the library answers this without a statement
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL);
+END $$;
+
+-- Stores a message in its state, ends its lease, and returns the id of its record. An existing record keeps the
+-- counters that the message lacks, and gets its errors in addition. Expects the claim, and unless the message is
+-- INCOMING, the instance to be locked.
+--
+--     keeps_content   whether an existing record also keeps its payload, message key and headers where the new ones
+--                     are NULL. Otherwise, the delivery replaces all of them
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_message(
+    message @extschema@.sequenced_message, new_payload bytea, keeps_content boolean)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    is_last boolean := message.state = 'READY' AND message.sequence_instance_id IS NOT NULL
+        AND @extschema@._inbox_stores(message.sequence_instance_id, 'READY');
+    stored  bigint;
+BEGIN
+    IF message.invalid IS NULL AND @extschema@._inbox_size(new_payload, message.message_key, message.headers) > 1048576
+    THEN
+        PERFORM @extschema@._inbox_check_content(new_payload, message.message_key, message.headers);
+    END IF;
+    INSERT INTO @extschema@.sequenced_message AS m (
+        message_type, idempotence_id, sequence_instance_id, position, state, rejected, rejected_because, attempts,
+        conflicts, last_error, errors, next_attempt_at, state_changed_at, payload, message_key, headers, label,
+        is_tombstone, invalid, leased_alone)
+    VALUES (
+        message.message_type, message.idempotence_id, message.sequence_instance_id, message.position, message.state,
+        message.rejected_because IS NOT NULL, message.rejected_because, coalesce(message.attempts, 0),
+        coalesce(message.conflicts, 0), left(message.last_error, 1000000), coalesce(message.errors, '[]'),
+        CASE WHEN message.state IN ('READY', 'INCOMING') AND NOT is_last THEN now ELSE message.next_attempt_at END,
+        now, new_payload, message.message_key, message.headers, message.label, message.is_tombstone,
+        message.invalid, message.leased_alone IS TRUE)
+    ON CONFLICT (message_type, idempotence_id, (sequence_instance_id IS NULL)) DO UPDATE SET
+        sequence_instance_id = EXCLUDED.sequence_instance_id,
+        created_at = CASE WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN now ELSE m.created_at END,
+        arrival_id = CASE
+            WHEN m.sequence_instance_id <> EXCLUDED.sequence_instance_id THEN EXCLUDED.id ELSE m.arrival_id
+        END,
+        position = EXCLUDED.position,
+        state = EXCLUDED.state,
+        rejected = EXCLUDED.rejected,
+        rejected_because = EXCLUDED.rejected_because,
+        attempts = coalesce(message.attempts, m.attempts),
+        conflicts = coalesce(message.conflicts, m.conflicts),
+        last_error = coalesce(EXCLUDED.last_error, CASE WHEN message.errors IS NULL THEN m.last_error END),
+        errors = (EXCLUDED.errors || m.errors) - 10,
+        next_attempt_at = EXCLUDED.next_attempt_at,
+        state_changed_at = now,
+        payload = coalesce(EXCLUDED.payload, CASE WHEN keeps_content THEN m.payload END),
+        message_key = coalesce(EXCLUDED.message_key, CASE WHEN keeps_content THEN m.message_key END),
+        headers = coalesce(EXCLUDED.headers, CASE WHEN keeps_content THEN m.headers END),
+        invalid = coalesce(EXCLUDED.invalid, CASE WHEN keeps_content THEN m.invalid END),
+        label = coalesce(EXCLUDED.label, m.label),
+        is_tombstone = EXCLUDED.is_tombstone OR keeps_content AND m.is_tombstone AND EXCLUDED.payload IS NULL,
+        leased_until = NULL,
+        leased_alone = EXCLUDED.leased_alone
+    RETURNING m.id INTO stored;
+    IF is_last THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY[message.sequence_instance_id]);
+    END IF;
+    IF message.state IN ('READY', 'INCOMING') AND message.sequence_instance_id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_notify(ARRAY[message.sequence_instance_id]);
+    END IF;
+    RETURN stored;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_error_entry(error text) RETURNS jsonb
+LANGUAGE sql RETURN jsonb_build_array(jsonb_build_object('at', clock_timestamp(), 'error', left(error, 2000)));
+
+-- Raises 40001 if a message was stored after this transaction's snapshot. Only the unique index sees such a record.
+-- Expects the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_record(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    probe bigint;
+BEGIN
+    INSERT INTO @extschema@.sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+    VALUES (type, key, instance, 'FAILED')
+    ON CONFLICT DO NOTHING
+    RETURNING id INTO probe;
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = probe;
+END $$;
+
+-- Deletes the failure of a message that the caller has just claimed, and keeps the number of attempts in the claim.
+-- Locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_resolve_failure(type text, key text, instance bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+DECLARE
+    failures integer;
+BEGIN
+    IF NOT @extschema@._inbox_keeps_snapshot() AND NOT @extschema@._inbox_is_stored(type, key) THEN
+        RETURN;
+    END IF;
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND (m.sequence_instance_id IS NULL) = (instance IS NULL)
+    RETURNING m.attempts INTO failures;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_remember_attempts(type, key, instance IS NULL, failures);
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
+        PERFORM @extschema@._inbox_probe_record(type, key, instance);
+    END IF;
+END $$;
+
+-- Gives the caller the claim and the record of a stored message. Only a failed message has no claim: here its claim is
+-- taken first, and then its record is read again. Returns false if the message was skipped, or if another transaction
+-- has claimed it in the meantime. Expects the instance to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_stored(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state = 'SKIPPED' OR message.state = 'FAILED'
+        -- A rejected message may run without a position. Only its claim then tells its context, when it is redelivered.
+        AND NOT @extschema@._inbox_insert_claim(
+            declared, message.message_type, message.idempotence_id, message.sequence_instance_id,
+            CASE WHEN message.rejected OR declared.ordering = 'position' AND message.position IS NULL
+                THEN 'claimed' ELSE 'stored'
+            END)
+    THEN
+        RETURN false;
+    END IF;
+
+    -- 1. A reads a FAILED record, and waits for its claim.
+    -- 2. B has that claim. It changes the state of the record, or fails in another context, and commits.
+    -- 3. A gets the claim. It must not act on its old copy, and must give the claim back, or the message would count as
+    --    processed.
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = message.id AND (m.state = message.state) IS TRUE
+      AND m.sequence_instance_id IS NOT DISTINCT FROM message.sequence_instance_id
+    FOR UPDATE;         -- raises 40001 if the record was deleted after this transaction's snapshot
+    IF FOUND THEN
+        RETURN true;
+    ELSIF message.state = 'FAILED' THEN
+        PERFORM @extschema@._inbox_delete_claim(
+            declared, message.message_type, message.idempotence_id, message.sequence_instance_id);
+    END IF;
+    RETURN false;
+END $$;
+
+-- Of the given message types, returns those that do not block their successors in an instance any more.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_passed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    passed text[];
+BEGIN
+    passed := @extschema@._inbox_processed_types(instance, types);
+    IF passed = types OR NOT @extschema@._inbox_stores(instance, 'FAILED') THEN
+        RETURN passed;
+    END IF;
+    -- With on_failure => 'skip', a failure that nothing will retry does not block either.
+    RETURN passed || ARRAY(
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'FAILED'
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) AND NOT m.rejected
+              AND m.message_type = ANY (types)) IS TRUE
+          AND (     -- this is checked first, so that other sequences read no failure
+              SELECT s.on_failure FROM @extschema@.sequence_type s
+              WHERE s.name = (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = instance)) = 'skip');
+END $$;
+-- Ordering by release conditions. dispatch.sql lists the questions that an ordering answers.
+
+-- Evaluates a release condition.
+--
+--     passed   an object whose keys are the message types that do not block any more. Their number makes little
+--              difference, which it would with an array
+CREATE OR REPLACE FUNCTION @extschema@._inbox_condition_holds(condition jsonb, passed jsonb) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    is_or boolean := jsonb_exists(condition, 'or');
+    part  jsonb;
+BEGIN
+    IF jsonb_exists(condition, 'predecessor') THEN
+        RETURN jsonb_exists(passed, condition ->> 'predecessor');
+    END IF;
+    FOR part IN SELECT jsonb_array_elements(coalesce(condition -> 'and', condition -> 'or')) LOOP
+        IF @extschema@._inbox_condition_holds(part, passed) = is_or THEN
+            RETURN is_or;
+        END IF;
+    END LOOP;
+    RETURN NOT is_or;
+END $$;
+
+-- Returns the predecessors that a message type still waits for in an instance, or NULL if its release condition holds.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_types(instance bigint, condition jsonb, predecessors text[])
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    passed text[];
+    keys   jsonb;
+BEGIN
+    passed := @extschema@._inbox_passed_types(instance, predecessors);
+    IF passed = predecessors THEN
+        RETURN NULL;
+    ELSIF passed = '{}' THEN
+        RETURN predecessors;
+    END IF;
+    keys := jsonb_object(passed, passed);
+    IF @extschema@._inbox_condition_holds(condition, keys) THEN
+        RETURN NULL;
+    END IF;
+    RETURN ARRAY(SELECT type FROM unnest(predecessors) AS type WHERE NOT jsonb_exists(keys, type));
+END $$;
+
+-- With the option keepOrder, a failed message holds back others for as long as it is stored.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_have_line(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT 'keepOrder' = ANY ((declared).options) $$;
+
+-- Returns the stored message that no other one of its type may overtake, if the type has the option keepOrder.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_of_type(
+    declared @extschema@.sequence_type, instance bigint, type text)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_conditions_have_line(declared)
+        OR NOT declared.messages @> jsonb_build_array(jsonb_build_object('type', type, 'keepOrder', true))
+    THEN
+        RETURN NULL;
+    END IF;
+    RETURN (
+        -- Not through the index of the type.
+        SELECT (array_agg(m.id ORDER BY coalesce(m.arrival_id, m.id)) FILTER (WHERE m.message_type = type))[1]
+        FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state <> 'SKIPPED' AND NOT m.rejected
+          AND (NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR declared.on_failure = 'block'));
+END $$;
+
+-- Returns why a message has to wait, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_blocker(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    rule    @extschema@.sequence_message_type;
+    missing text[];
+    first   bigint;
+    own     @extschema@.sequenced_message;
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    missing := @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors);
+    IF missing IS NOT NULL THEN
+        RETURN 'waits for ' || array_to_string(missing, ', ');
+    END IF;
+    first := CASE
+        WHEN @extschema@._inbox_conditions_have_line(declared)
+            THEN @extschema@._inbox_first_of_type(declared, instance, type)
+    END;
+    IF first IS NULL THEN
+        RETURN NULL;
+    END IF;
+    own := @extschema@._inbox_find_message(type, key, false);
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = first AND own.sequence_instance_id = instance
+      AND coalesce(own.arrival_id, own.id) <= coalesce(m.arrival_id, m.id);
+    RETURN CASE WHEN NOT FOUND THEN 'waits for an earlier message of its type' END;
+END $$;
+
+-- Whether a message of this type may run once the READY and WAITING messages of an instance are processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_follow_stored(
+    declared @extschema@.sequence_type, instance bigint, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    first  bigint := @extschema@._inbox_first_of_type(declared, instance, type);
+    rule   @extschema@.sequence_message_type;
+    passed text[];
+BEGIN
+    SELECT t.* INTO rule FROM @extschema@.sequence_message_type t WHERE t.message_type = type;
+    passed := @extschema@._inbox_passed_types(instance, rule.predecessors) || ARRAY(
+        SELECT p.type FROM unnest(rule.predecessors) AS p (type)
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance AND m.state IN ('READY', 'WAITING')
+              AND (m.message_type = p.type) IS TRUE     -- not through the index of the type
+            LIMIT 1));
+    RETURN (rule.release_condition IS NULL
+            OR @extschema@._inbox_condition_holds(rule.release_condition, jsonb_object(passed, passed)))
+        AND NOT EXISTS (     -- with keepOrder, it would wait for this failure, unless that is its own
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.id = first AND (m.state = 'FAILED' AND m.idempotence_id <> key) IS TRUE);
+END $$;
+
+-- Returns the waiting messages whose turn has come.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_releasable(
+    declared @extschema@.sequence_type, instance bigint, is_recording boolean)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    waiting record;
+    first   bigint;
+    ready   bigint[] := '{}';
+BEGIN
+    FOR waiting IN
+        SELECT array_agg(m.id) AS messages, t.message_type, t.release_condition, t.predecessors
+        FROM (     -- with OFFSET, the join cannot choose the index of all messages by type
+            SELECT o.id, o.message_type FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = instance AND o.state = 'WAITING' OFFSET 0) AS m
+        JOIN @extschema@.sequence_message_type t ON t.message_type = m.message_type
+        GROUP BY t.message_type
+    LOOP
+        CONTINUE WHEN NOT is_recording
+            AND @extschema@._inbox_missing_types(instance, waiting.release_condition, waiting.predecessors) IS NOT NULL;
+        first := @extschema@._inbox_first_of_type(declared, instance, waiting.message_type);
+        IF first IS NULL OR is_recording THEN
+            ready := ready || waiting.messages;
+        ELSIF first = ANY (waiting.messages) THEN
+            ready := ready || first;
+        END IF;
+    END LOOP;
+    RETURN ready;
+END $$;
+
+-- An instance is complete when all its required types have passed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_are_complete(
+    declared @extschema@.sequence_type, instance bigint, has_stored boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.messages = '[]' OR NOT @extschema@._inbox_may_be_complete(instance, declared.name) THEN
+        RETURN false;
+    ELSIF has_stored THEN
+        RETURN NOT @extschema@._inbox_has_unfinished(instance)
+            AND @extschema@._inbox_passed_types(instance, declared.required_types) @> declared.required_types;
+    END IF;
+    FOR i IN REVERSE cardinality(declared.required_types) .. 1 LOOP     -- the last ones are usually missing
+        IF @extschema@._inbox_processed_types(instance, declared.required_types[i:i]) = '{}' THEN
+            RETURN false;
+        END IF;
+    END LOOP;
+    RETURN true;
+END $$;
+
+-- Returns what the waiting messages of these types wait for.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_wait_for(
+    declared @extschema@.sequence_type, instance bigint, types text[])
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rule   @extschema@.sequence_message_type;
+    causes text[];
+BEGIN
+    FOR rule IN SELECT t.* FROM @extschema@.sequence_message_type t WHERE t.message_type = ANY (types) LOOP
+        causes := causes || coalesce(
+            @extschema@._inbox_missing_types(instance, rule.release_condition, rule.predecessors),
+            ARRAY['message ' || @extschema@._inbox_first_of_type(declared, instance, rule.message_type)]);
+    END LOOP;
+    RETURN (SELECT array_agg(DISTINCT c.cause COLLATE "C" ORDER BY c.cause COLLATE "C") FROM unnest(causes) AS c (cause)
+        WHERE c.cause IS NOT NULL);
+END $$;
+
+-- Plans a batch: messages whose predecessors are all processed, in this batch or earlier. If they are stored, also
+-- those that have none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_plan(
+    declared @extschema@.sequence_type, instances bigint[], types text[], ns integer[], will_process boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT unnest(c.ns), unnest(plan.states), NULL::bigint
+        FROM (     -- the messages of each instance, and where each type first occurs among them
+            SELECT array_agg(s ORDER BY s) AS ns, instances[s] AS instance,
+                jsonb_object_agg(types[s], s ORDER BY s DESC) AS first_of_type     -- of equal keys, the last counts
+            FROM unnest(ns) AS s WHERE instances[s] IS NOT NULL GROUP BY 2) AS c
+        -- The state of each message, from how many of its predecessors have passed. NULL leaves the context out.
+        CROSS JOIN LATERAL (
+            SELECT l.state, ARRAY(
+                SELECT (
+                    SELECT CASE
+                        WHEN count(p.has_passed) = count(*) THEN CASE
+                            WHEN will_process THEN 'PROCESSED'
+                            ELSE 'READY'
+                        END
+                        WHEN count(p.has_passed) = 0 AND NOT will_process AND l.state = 'OPEN' THEN 'WAITING'
+                    END
+                    FROM (
+                        SELECT CASE WHEN will_process AND (c.first_of_type -> o.type)::integer < u.n THEN true ELSE (
+                            SELECT true FROM @extschema@._inbox_processed k
+                            WHERE k.instance = c.instance AND k.type = o.type LIMIT 1)
+                        END
+                        FROM unnest((
+                            SELECT t.predecessors FROM @extschema@.sequence_message_type t
+                            WHERE t.message_type = types[u.n])
+                        ) AS o (type)
+                        OFFSET 0) AS p (has_passed))
+                FROM unnest(c.ns) AS u (n)) AS states
+            FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance
+              AND CASE
+                  WHEN will_process THEN l.is_empty
+                  ELSE declared.options = '{}' AND NOT l.has_failed AND NOT l.has_incoming
+              END
+            LIMIT 1) AS plan
+        WHERE array_position(plan.states, NULL) IS NULL;
+END $$;
+
+-- Finds the contexts whose selected messages are their first READY ones, and release none that would run before the
+-- last of them. Narrows the selection to those messages, and returns the ids of their records in the same order.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_runs(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], INOUT ns integer[],
+    OUT records bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(u.n), array_agg(u.id) INTO ns, records
+    FROM @extschema@._inbox_by_instance(instances, ns) AS c
+    -- As many READY records as the batch has messages, and how many of them are those messages, in their order.
+    CROSS JOIN LATERAL (
+        SELECT array_agg(m.id ORDER BY m.rank) AS ids, max(m.arrival) AS last, array_agg(DISTINCT m.type) AS types,
+            count(*) FILTER (WHERE m.key = keys[c.ns[m.rank]] AND m.type = types[c.ns[m.rank]]) AS matches
+        FROM (
+            SELECT o.id, o.message_type AS type, o.idempotence_id AS key, coalesce(o.arrival_id, o.id) AS arrival,
+                row_number() OVER (ORDER BY o.position, coalesce(o.arrival_id, o.id) ROWS CURRENT ROW) AS rank
+            FROM @extschema@.sequenced_message o WHERE o.sequence_instance_id = c.instance AND o.state = 'READY'
+            LIMIT cardinality(c.ns)) AS m) AS line
+    CROSS JOIN unnest(c.ns, line.ids) AS u (n, id)
+    -- Nothing can come between them: no retry, and no WAITING message that has arrived earlier. Such a one does no harm
+    -- if all their types have passed already, because then they release nothing.
+    WHERE line.matches = cardinality(c.ns) AND (
+        SELECT NOT l.has_retry AND (
+            (SELECT coalesce(w.arrival_id, w.id) < line.last FROM @extschema@.sequenced_message w
+             WHERE w.sequence_instance_id = l.id AND w.state = 'WAITING'
+             ORDER BY w.position, coalesce(w.arrival_id, w.id) LIMIT 1) IS NOT TRUE
+            OR declared.options = '{}' AND NOT EXISTS (
+                SELECT FROM unnest(line.types) AS t (name) WHERE (
+                    SELECT true FROM @extschema@._inbox_processed k
+                    WHERE k.instance = l.id AND k.type = t.name
+                    LIMIT 1) IS NULL))
+        FROM @extschema@._inbox_line l WHERE l.id = c.instance);
+END $$;
+
+-- Of these instances, which store nothing, returns the complete ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_conditions_completed(
+    declared @extschema@.sequence_type, instances bigint[])
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
+        WHERE NOT EXISTS (
+            SELECT FROM generate_subscripts(declared.required_types, 1, true) AS r  -- the last ones are usually missing
+            WHERE (
+                SELECT true FROM @extschema@._inbox_processed k
+                WHERE k.instance = i.id AND k.type = declared.required_types[r]
+                LIMIT 1) IS NULL));
+END $$;
+-- Ordering by position. dispatch.sql lists the questions that an ordering answers.
+
+-- The highest bigint is no position, because next_position must be able to pass each one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_position(place bigint) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN place BETWEEN 1 AND 9223372036854775806;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_position(sequence text, place bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_position(place) IS NOT TRUE THEN
+        RAISE USING
+            ERRCODE = CASE WHEN place IS NULL THEN 'null_value_not_allowed' ELSE 'invalid_parameter_value' END,
+            MESSAGE = 'position must ' || CASE
+                WHEN place IS NULL THEN 'not be null'
+                WHEN place < 1 THEN 'be at least 1: ' || place
+                ELSE 'be at most 9223372036854775806: ' || place
+            END,
+            DETAIL = format('Sequence "%s" is ordered by position.', sequence),
+            HINT = 'Pass 1, 2, 3 ... for the messages of a sequence instance.';
+    END IF;
+END $$;
+
+-- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last
+-- one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decode_ranges(processed_ahead bigint[]) RETURNS int8multirange
+LANGUAGE sql IMMUTABLE RETURN (
+    SELECT coalesce(
+        range_agg(int8range(processed_ahead[n], greatest(processed_ahead[n], -processed_ahead[n + 1]), '[]')), '{}')
+    FROM generate_subscripts(processed_ahead, 1) AS n
+    WHERE processed_ahead[n] BETWEEN 1 AND 9223372036854775806);
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
+LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
+
+-- With the option startAnywhere, a context starts at the first position that it sees, and while it is recorded, at the
+-- highest. The message may still turn out to be a duplicate, so this does not save the start.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_recording(declared) THEN
+        instance.next_position := greatest(instance.next_position, place);
+    ELSIF 'startAnywhere' = ANY (declared.options) AND place > 1 AND instance.next_position = 1
+        AND instance.processed_ahead = '{}'
+    THEN
+        PERFORM FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state <> 'INCOMING' AND m.position IS NOT NULL
+        LIMIT 1;
+        IF NOT FOUND THEN
+            instance.next_position := place;
+        END IF;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Expects the instance to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF 'startAnywhere' = ANY (declared.options) OR declared.recording_until IS NOT NULL THEN
+        UPDATE @extschema@.sequence_instance i SET next_position = instance.next_position,
+            skipped_positions = i.skipped_positions + multirange(int8range(i.next_position, instance.next_position))
+        WHERE i.id = instance.id AND i.next_position < instance.next_position;
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Returns why a message cannot have its position, or NULL if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_conflict(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_own boolean;
+BEGIN
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT bool_or(m.message_type = type AND m.idempotence_id = key) INTO is_own
+    FROM unnest('{WAITING,READY,FAILED,SKIPPED}'::text[]) AS s
+    CROSS JOIN LATERAL (     -- with "state IN (...)", the plan could read all messages of the instance
+        SELECT o.* FROM @extschema@.sequenced_message o
+        WHERE o.sequence_instance_id = instance.id AND o.state = s AND o.position = place AND NOT o.rejected
+        OFFSET 0) AS m;
+    IF is_own THEN
+        RETURN NULL;
+    ELSIF NOT is_own
+        OR instance.processed_ahead <> '{}' AND @extschema@._inbox_decode_ranges(instance.processed_ahead) @> place
+    THEN
+        RETURN format('position %s is taken by another message', place);
+    ELSIF place < instance.next_position THEN
+        RETURN format('position %s has already passed, the next is %s', place, instance.next_position);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Does _inbox_place_failure() for position ordering. Nobody knows the turn of a message without a position until it is
+-- resent, unless an operator has forced it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    place := coalesce(message.position, known.position);
+    IF place IS NULL THEN
+        rejected_because := CASE WHEN known.rejected IS NOT FALSE THEN 'position_unknown' END;
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_position(instance.name, place);
+    instance := @extschema@._inbox_position_save_start(
+        declared, @extschema@._inbox_position_start(declared, instance, place));
+    IF @extschema@._inbox_position_conflict(declared, instance, message.message_type, message.idempotence_id, place)
+        IS NOT NULL
+    THEN
+        rejected_because := 'position_taken';
+    END IF;
+END $$;
+
+-- Whether an instance may have a message that has run or was skipped without using its position: one that inbox_claim()
+-- has claimed, or that an operator has forced without a position. The claim of such a message knows its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_lack_position(declared @extschema@.sequence_type, line bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- In a stream, no other claim knows its instance. Elsewhere all do, so there are more of them than used positions.
+    RETURN @extschema@._inbox_is_stream(declared.ordering, declared.required_types) OR (
+        SELECT (SELECT count(*) FROM @extschema@._inbox_retained c WHERE c.instance = i.id)
+            - (SELECT count(*) FROM @extschema@.sequenced_message m
+               WHERE m.sequence_instance_id = i.id AND m.state IN ('INCOMING', 'WAITING', 'READY'))
+            > (SELECT coalesce(sum(upper(r) - lower(r)), 0) FROM unnest(
+                multirange(int8range(1, i.next_position)) - i.skipped_positions
+                    + @extschema@._inbox_decode_ranges(i.processed_ahead)) AS r)
+        FROM @extschema@.sequence_instance i WHERE i.id = line);
+END $$;
+
+-- Whether a delivery only shares its id with a message that is claimed or stored. Dropping it as a duplicate would
+-- leave a gap, and its context would wait for ever. It is so if its position is still free: that of a true redelivery
+-- is taken or has passed. This takes no lock, so it reads the record before the instance:
+--
+--     1. A reads the instance, whose next position is that of the redelivery.
+--     2. B hands out the stored message, which deletes its record and moves the instance on, and commits.
+--     3. A finds no record at that position, and would refuse a true redelivery.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reuses_id(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    known record;
+    here  @extschema@.sequence_instance;
+BEGIN
+    IF declared.ordering IS DISTINCT FROM 'position' OR @extschema@._inbox_is_position(message.position) IS NOT TRUE
+        OR @extschema@._inbox_is_recording(declared)
+    THEN
+        RETURN false;
+    END IF;
+    SELECT m.sequence_instance_id AS instance, m.position INTO known FROM @extschema@.sequenced_message m
+    WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    SELECT i.* INTO here FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context;
+    IF known.instance = here.id AND (known.position <> message.position) IS NOT TRUE
+        OR @extschema@._inbox_position_conflict(declared, here, type, key, message.position) IS NOT NULL
+    THEN
+        RETURN false;
+    ELSIF known.instance IS NOT NULL THEN
+        RETURN true;
+    ELSIF @extschema@._inbox_claiming_instance(type, key) = here.id THEN
+        RETURN NOT @extschema@._inbox_may_lack_position(declared, here.id);
+    END IF;
+    -- If it is only known without a context or under a former type, it has run before it had a position here.
+    RETURN @extschema@._inbox_is_claimed(declared, type, key);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_reused_id(context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first         bigint := coalesce(
+        @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id),
+        @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    first_context text := (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = first);
+BEGIN
+    PERFORM @extschema@._inbox_raise_invalid(
+        format('two messages of type "%s" have the id "%s"', @extschema@._inbox_shorten(message.message_type),
+            @extschema@._inbox_shorten(message.idempotence_id)),
+        format('One was received %s, the other one has position %s in context "%s".',
+            coalesce('in context "' || @extschema@._inbox_shorten(first_context) || '"', 'earlier'),
+            message.position, @extschema@._inbox_shorten(context)),
+        'Use ids that are unique for each message type.');
+END $$;
+
+-- Raises an error if a duplicate is a different message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_reuses_id(declared, context, message) THEN
+        PERFORM @extschema@._inbox_raise_reused_id(context, message);
+    END IF;
+END $$;
+
+-- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
+-- rejected message finishes none: its position may belong to another one. Expects the instance to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint, has_stored boolean)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    next  bigint := instance.next_position;
+    done  int8multirange := '{}';
+    ahead int8multirange;
+BEGIN
+    IF instance.processed_ahead <> '{}' THEN
+        done := @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    END IF;
+    IF @extschema@._inbox_is_recording(declared) THEN     -- positions may start anywhere, and no message waits
+        SELECT greatest(next, processed, l.last_waiting) INTO next FROM @extschema@._inbox_line l
+        WHERE l.id = instance.id;
+    END IF;
+    IF @extschema@._inbox_is_position(processed) THEN
+        done := done + multirange(int8range(processed, processed, '[]'));
+    END IF;
+    LOOP
+        next := lower(multirange(int8range(next, NULL)) - done);
+        EXIT WHEN next = 9223372036854775807 OR NOT has_stored;
+        EXIT WHEN NOT EXISTS (
+            SELECT FROM unnest(ARRAY['SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+            WHERE (
+                SELECT true FROM @extschema@.sequenced_message m
+                WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = next AND NOT m.rejected
+                  AND (s = 'SKIPPED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+                LIMIT 1));
+        next := next + 1;
+    END LOOP;
+
+    ahead := done * multirange(int8range(next, NULL));
+    instance.next_position := next;
+    instance.processed_ahead := CASE WHEN isempty(ahead) THEN '{}' ELSE @extschema@._inbox_encode_ranges(ahead) END;
+    UPDATE @extschema@.sequence_instance i SET next_position = next, processed_ahead = instance.processed_ahead,
+        skipped_positions = i.skipped_positions + multirange(int8range(least(i.next_position, next), next)) - done
+    WHERE i.id = instance.id AND (processed IS NOT NULL OR i.next_position <> next);
+    RETURN instance;
+END $$;
+
+-- Returns the waiting messages whose turn has come.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
+END $$;
+
+-- Whether a place is reached once the READY and WAITING messages are processed. Expects an instance that was cut off:
+-- there, a message only waits if its own place is reached.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    missing int8multirange := multirange(int8range(instance.next_position, place))
+        - @extschema@._inbox_decode_ranges(instance.processed_ahead);
+    holder  text;
+BEGIN
+    WHILE NOT isempty(missing) LOOP
+        place := upper(missing) - 1;
+        SELECT s INTO holder
+        FROM unnest(ARRAY['WAITING', 'READY', 'SKIPPED', CASE declared.on_failure WHEN 'skip' THEN 'FAILED' END]) AS s
+        WHERE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = instance.id AND m.state = s AND m.position = place AND NOT m.rejected
+              AND (s <> 'FAILED' OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+            LIMIT 1);
+        IF NOT FOUND OR holder = 'WAITING' THEN
+            RETURN FOUND;
+        END IF;
+        missing := missing - multirange(int8range(place, place + 1));
+    END LOOP;
+    RETURN true;
+END $$;
+
+-- An instance is complete when one of its final types has passed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_is_complete(declared @extschema@.sequence_type, instance bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.required_types <> '{}' AND NOT @extschema@._inbox_has_unfinished(instance)
+        AND @extschema@._inbox_passed_types(instance, declared.required_types) <> '{}';
+END $$;
+
+-- Returns what waiting messages wait for. It reads no table, so views call it directly.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_waits_for(next_position bigint) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN next_position IS NOT NULL THEN ARRAY['position ' || next_position::text] END;
+
+-- Returns the first position that is not missing.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    stored bigint;
+BEGIN
+    IF declared.ordering <> 'position' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" is not ordered by position', instance.name),
+            'Only positions can have gaps.', 'Use inbox_force() or inbox_skip() for single messages.');
+    END IF;
+    SELECT min(m.position) INTO stored
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.position >= instance.next_position AND NOT m.rejected;
+    RETURN least(stored, lower(@extschema@._inbox_decode_ranges(instance.processed_ahead)));
+END $$;
+
+-- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
+    instances bigint[], positions bigint[], ns integer[], will_process boolean, are_incoming boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT u.n, CASE
+            WHEN line.is_next AND will_process THEN 'PROCESSED'
+            WHEN line.is_next AND u.n = c.ns[1] THEN 'READY'
+            ELSE 'WAITING'
+        END,
+            positions[u.n]
+        FROM @extschema@._inbox_by_instance(instances, ns) AS c
+        CROSS JOIN LATERAL (
+            SELECT positions[c.ns[1]] = l.next_position AS is_next, l.state = 'OPEN' AND l.processed_ahead = '{}'
+                AND CASE
+                WHEN l.is_empty THEN positions[c.ns[1]] = l.next_position
+                ELSE (are_incoming OR NOT l.has_incoming)
+                    AND coalesce(     -- if nothing has a place yet, the context may still start anywhere
+                        positions[c.ns[1]] > greatest(l.last_waiting, l.last_ready, l.last_failed, l.last_skipped),
+                        are_incoming AND positions[c.ns[1]] = l.next_position)
+                    AND (positions[c.ns[1]] > l.next_position
+                        OR positions[c.ns[1]] = l.next_position AND l.head IS NULL)
+            END AS fits
+            FROM @extschema@._inbox_line l WHERE l.id = c.instance LIMIT 1) AS line
+        CROSS JOIN unnest(c.ns) AS u (n)
+        WHERE line.fits AND (
+            SELECT bool_and(
+                positions[c.ns[r]] - r = positions[c.ns[1]] - 1)
+            FROM generate_subscripts(c.ns, 1) AS r);
+END $$;
+-- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
+--
+-- The stored messages of a context form a line, and the column position has the place in it. Only a context with a
+-- line has an open instance, so a message that need not wait writes nothing but its claim.
+
+-- Finds the first message that holds back others. With on_failure => 'skip', dead letters do not.
+--
+--     id           the id of its record
+--     place        its place, or NULL if there is no such message
+--     releasable   the same id in an array if the message is WAITING, and otherwise NULL
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
+    declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    -- After a take, usually all messages wait. One search shows that, because WAITING is last in the state order.
+    SELECT m.id, m.position, CASE m.state WHEN 'WAITING' THEN ARRAY[m.id] END INTO id, place, releasable
+    FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = line ORDER BY m.state, m.position LIMIT 1;
+    IF NOT FOUND OR releasable IS NOT NULL THEN
+        RETURN;
+    END IF;
+    -- Otherwise each state has its own search, which reads a single entry of an index.
+    SELECT f.* INTO id, place, releasable
+    FROM (
+        (SELECT r.id, r.position, NULL FROM @extschema@._inbox_retries r
+         WHERE r.instance = line AND declared.on_failure = 'skip' ORDER BY 2 LIMIT 1)
+        UNION ALL
+        SELECT m.* FROM unnest(ARRAY['READY', 'WAITING', CASE declared.on_failure WHEN 'block' THEN 'FAILED' END]) AS s
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.position, CASE s WHEN 'WAITING' THEN ARRAY[o.id] END FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = line AND o.state = s ORDER BY 2 LIMIT 1) AS m) AS f
+    ORDER BY 2 LIMIT 1;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_line(instance bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT 1 + greatest(0, l.last_failed, l.last_ready, l.last_waiting) FROM @extschema@._inbox_line l
+        WHERE l.id = instance);
+END $$;
+
+-- Finds the messages next to a place in a line. Dead letters do not count.
+--
+--     ahead    the record directly before it, or NULL
+--     behind   the record directly after it, or NULL
+CREATE OR REPLACE FUNCTION @extschema@._inbox_neighbours(line bigint, place bigint, OUT ahead bigint, OUT behind bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT (array_agg(n.id ORDER BY n.position DESC) FILTER (WHERE n.position < place))[1],
+        (array_agg(n.id ORDER BY n.position) FILTER (WHERE n.position > place))[1]
+    INTO ahead, behind
+    FROM (
+        SELECT r.id, r.position FROM @extschema@._inbox_retries r WHERE r.instance = line
+        UNION ALL
+        SELECT m.* FROM unnest('{READY,WAITING}'::text[]) AS s CROSS JOIN LATERAL (
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position < place ORDER BY 2 DESC LIMIT 1)
+            UNION ALL
+            (SELECT o.id, o.position FROM @extschema@.sequenced_message o
+             WHERE o.sequence_instance_id = line AND o.state = s AND o.position > place ORDER BY 2 LIMIT 1)) AS m) AS n;
+END $$;
+
+-- Whether a stored message is one that an operator has retried, and has arrived later than the given arrival.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_later_retry(stored bigint, arrival bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = stored AND m.forgiven_attempts > 0 AND coalesce(m.arrival_id, m.id) > arrival);
+END $$;
+
+-- Moves the dead letters of a line to its end, together with the retried ones that are there already, and sorts them by
+-- arrival. None of them is READY afterwards. Expects the instance to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_dead_letters(line bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    first_place bigint := @extschema@._inbox_end_of_line(line);
+    last_other  bigint;
+    sorted      bigint[];
+BEGIN
+    SELECT coalesce(max(m.position), 0) INTO last_other FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = line AND m.forgiven_attempts = 0
+      AND (m.state IN ('READY', 'WAITING') OR m.next_attempt_at IS NOT NULL);
+    sorted := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = line AND m.state <> 'SKIPPED' AND m.position IS NOT NULL
+          AND (m.position > last_other OR @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+        ORDER BY coalesce(m.arrival_id, m.id));
+    FOR i IN 1 .. cardinality(sorted) LOOP
+        UPDATE @extschema@.sequenced_message m SET position = first_place + i - 1,
+            state = CASE m.state WHEN 'READY' THEN 'WAITING' ELSE m.state END,
+            next_attempt_at = CASE m.state WHEN 'FAILED' THEN m.next_attempt_at END
+        WHERE m.id = sorted[i];
+    END LOOP;
+END $$;
+
+-- Returns the place for a retried dead letter that has held nothing back. The line has gone on without it, so it goes
+-- to the end, but ahead of retried ones that have arrived after it. When that needs room, all dead letters get their
+-- places at once, so that the next retries find theirs free. Expects the instance to be locked, and locks records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rejoin_line(dead @extschema@.sequenced_message) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    line        bigint := dead.sequence_instance_id;
+    arrival     bigint := coalesce(dead.arrival_id, dead.id);
+    end_of_line bigint := @extschema@._inbox_end_of_line(line);
+    around      record := @extschema@._inbox_neighbours(line, dead.position);
+BEGIN
+    IF dead.position IS NULL THEN     -- its instance was closed
+        RETURN end_of_line;
+    ELSIF NOT @extschema@._inbox_is_later_retry(around.ahead, arrival)
+        AND (around.behind IS NULL OR @extschema@._inbox_is_later_retry(around.behind, arrival))
+    THEN
+        -- Its old place fits. If that is the first one now, the former head has to wait.
+        UPDATE @extschema@.sequenced_message m SET state = 'WAITING', next_attempt_at = NULL
+        WHERE m.id = around.behind AND (m.state = 'READY' AND around.ahead IS NULL) IS TRUE;
+        RETURN dead.position;
+    ELSIF NOT @extschema@._inbox_is_later_retry((@extschema@._inbox_neighbours(line, end_of_line)).ahead, arrival) THEN
+        RETURN end_of_line;
+    END IF;
+    PERFORM @extschema@._inbox_sort_dead_letters(line);
+    RETURN (SELECT m.position FROM @extschema@.sequenced_message m WHERE m.id = dead.id);
+END $$;
+
+-- Whether a context has a line that a new message must join. A closed instance can have one, too:
+--
+--     1. A handler takes the last message of a line, and closes the instance.
+--     2. A put finds the instance locked, stores an INCOMING message, and commits.
+--     3. The handler commits without having seen it. Now only that message shows that others must wait.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_line(declared @extschema@.sequence_type, context text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+        WHERE l.name = declared.name AND l.context_id = context) IS TRUE;
+END $$;
+
+-- Locks and returns the instance of a context that has a line. Otherwise, returns NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_line(declared @extschema@.sequence_type, context text)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        -- Creating the instance raises 40001 if a failure has created it after this transaction's snapshot.
+        RETURN @extschema@._inbox_lock_context(declared, context);
+    END IF;
+    UPDATE @extschema@.sequence_instance i SET state = i.state
+    WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN' OR (
+        SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1)) IS TRUE
+    RETURNING i.* INTO instance;
+    RETURN instance;
+END $$;
+
+-- An instance is complete when its line is empty.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_is_complete(declared @extschema@.sequence_type, instance bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (@extschema@._inbox_first_in_line(declared, instance)).place IS NULL
+        AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
+END $$;
+
+-- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(
+    declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean, are_incoming boolean)
+RETURNS TABLE (n integer, state text, place bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+        SELECT u.n, 'PROCESSED', NULL::bigint FROM unnest(ns) AS u (n) WHERE will_process AND instances[u.n] IS NULL;
+    IF array_remove(instances, NULL) = '{}' THEN
+        RETURN;
+    END IF;
+    RETURN QUERY
+        SELECT p.n, CASE WHEN p.rank = 1 AND NOT p.holds_back THEN 'READY' ELSE 'WAITING' END, p.last + p.rank
+        FROM (
+            SELECT unnest(c.ns) AS n, generate_subscripts(c.ns, 1) AS rank, greatest(0, l.last, l.last_failed) AS last,
+                l.last IS NOT NULL OR l.is_blocked AS holds_back
+            FROM @extschema@._inbox_by_instance(instances, ns) AS c
+            CROSS JOIN LATERAL (
+                -- The usual line has no failure and at most one READY message. The state order shows that with one
+                -- search, and the last WAITING message with another: FAILED < INCOMING < READY < SKIPPED < WAITING.
+                SELECT greatest(max(m.position), (
+                    SELECT CASE o.state WHEN 'WAITING' THEN o.position END FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance ORDER BY o.state DESC, o.position DESC LIMIT 1)),
+                    NULL, false
+                FROM (
+                    SELECT o.state, o.position FROM @extschema@.sequenced_message o
+                    WHERE o.sequence_instance_id = c.instance AND o.state <= 'READY' LIMIT 2) AS m
+                HAVING count(*) < 2 AND bool_and(m.state = 'READY') IS NOT FALSE
+                UNION ALL
+                SELECT greatest(o.last_waiting, o.last_ready), o.last_failed,
+                    CASE declared.on_failure     -- a failure holds others back only if it has a place
+                        WHEN 'skip' THEN (
+                            SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = o.id
+                            ORDER BY 1 LIMIT 1)
+                        ELSE o.last_failed
+                    END IS NOT NULL
+                FROM @extschema@._inbox_line o WHERE o.id = c.instance AND (are_incoming OR NOT o.has_incoming)
+                LIMIT 1) AS l (last, last_failed, is_blocked)) AS p
+        WHERE p.holds_back OR NOT will_process;
+END $$;
+-- The questions that each ordering answers in its own file. Code that handles a message asks them here.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering IS NOT DISTINCT FROM 'position' $$;
+
+-- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_uses_lines(declared @extschema@.sequence_type) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
+
+-- Prepares an instance for a message that will be stored in it, and saves what _inbox_decide() has changed. Expects
+-- the instance to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE declared.ordering
+        WHEN 'arrival' THEN @extschema@._inbox_reopen(declared, instance)
+        WHEN 'position' THEN @extschema@._inbox_position_save_start(declared, instance)
+        ELSE instance
+    END;
+END $$;
+
+-- Whether a message that has to wait may run once the READY and WAITING messages are processed. An instance that was
+-- cut off lets it wait then, because it has come in order: its predecessors were only stored instead of handled, as
+-- during a pause. Expects such an instance, locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_follows_stored(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN @extschema@._inbox_stores(instance.id, 'READY') AND CASE declared.ordering
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_follow_stored(declared, instance.id, type, key)
+        WHEN 'position' THEN @extschema@._inbox_position_follows_stored(declared, instance, place)
+        ELSE false
+    END;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ended_reason(wait text) RETURNS text
+LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the message ' || wait;
+
+-- Decides whether a message may run. Expects the instance to be locked.
+--
+--     instance           afterwards has the position at which the context starts, which is not saved yet
+--     place              with arrival ordering, NULL becomes the end of the line
+--     decision           'process', 'buffered' or 'rejected'
+--     reason             why it cannot run
+--     rejected_because   the value for that column of its record
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
+    INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    CASE declared.ordering
+    WHEN 'arrival' THEN
+        place := coalesce(place, @extschema@._inbox_end_of_line(instance.id));
+        IF place > 1 AND instance.state = 'OPEN'
+            AND (@extschema@._inbox_first_in_line(declared, instance.id)).place < place
+        THEN
+            reason := 'waits for an earlier message of its context';
+        END IF;
+    WHEN 'conditions' THEN
+        reason := @extschema@._inbox_conditions_blocker(declared, instance.id, type, key);
+    WHEN 'position' THEN
+        IF place > instance.next_position THEN
+            instance := @extschema@._inbox_position_start(declared, instance, place);
+        END IF;
+        reason := @extschema@._inbox_position_conflict(declared, instance, type, key, place);
+        IF reason IS NOT NULL THEN
+            rejected_because := 'position_taken';
+        ELSIF place > instance.next_position THEN
+            reason := format('waits for position %s', instance.next_position);
+        END IF;
+    END CASE;
+
+    IF reason IS NULL OR @extschema@._inbox_is_recording(declared) THEN
+        decision := 'process';
+        reason := NULL;
+    ELSIF rejected_because IS NOT NULL THEN
+        decision := 'rejected';
+    ELSIF @extschema@._inbox_was_cut_off(instance)
+        AND NOT @extschema@._inbox_follows_stored(declared, instance, type, key, place)
+    THEN
+        decision := 'rejected';
+        rejected_because := 'instance_ended';
+        reason := @extschema@._inbox_ended_reason(reason);
+    ELSE
+        decision := 'buffered';
+    END IF;
+END $$;
+
+-- Returns where a failure stands, and why its sequence rejects it, if it does. Opens a line that it holds up.
+--
+--     known   the record that the message already has
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'position' THEN
+        SELECT p.* INTO place, rejected_because
+        FROM @extschema@._inbox_position_of_failure(declared, instance, message, known) AS p;
+    ELSIF declared.ordering = 'arrival' THEN
+        place := coalesce(
+            CASE WHEN known.sequence_instance_id = instance.id THEN known.position END,
+            @extschema@._inbox_end_of_line(instance.id));
+        IF message.next_attempt_at IS NOT NULL OR declared.on_failure = 'block' THEN
+            PERFORM @extschema@._inbox_reopen(declared, instance);
+        END IF;
+    END IF;
+END $$;
+
+-- Whether a rejected message can have its place after all, because nobody else has it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.ordering <> 'position'
+        OR @extschema@._inbox_position_conflict(
+            declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
+END $$;
+
+-- Which waiting messages are released.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean)
+RETURNS bigint[]
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering
+    WHEN 'arrival' THEN (@extschema@._inbox_first_in_line(declared, (instance).id)).releasable
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_releasable(declared, (instance).id, is_recording)
+    WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
+END $$;
+
+-- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(
+    declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true)
+RETURNS boolean
+LANGUAGE sql AS $$
+SELECT CASE (declared).ordering
+    WHEN 'arrival' THEN NOT has_stored OR @extschema@._inbox_arrival_is_complete(declared, instance)
+    WHEN 'conditions' THEN @extschema@._inbox_conditions_are_complete(declared, instance, has_stored)
+    WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
+END $$;
+
+-- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
+-- search_path of its user, so this one sets its own.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    SELECT s.* INTO declared FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+    WHERE i.id = instance;
+    RETURN CASE declared.ordering
+        WHEN 'arrival' THEN nullif(
+            ARRAY['message ' || (@extschema@._inbox_first_in_line(declared, instance)).id], '{NULL}')
+        WHEN 'conditions' THEN @extschema@._inbox_conditions_wait_for(declared, instance, types)
+    END;
+END $$;
+
+-- Whether skipping a message of this type can release others. With conditions, only the first one of a type can, and
+-- looking at a few skipped messages is much cheaper than looking at all that wait.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_skip_may_release(
+    declared @extschema@.sequence_type, instance bigint, type text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN declared.ordering <> 'conditions' OR @extschema@._inbox_conditions_have_line(declared) OR type NOT IN (
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance AND m.state = 'SKIPPED' LIMIT 20);
+END $$;
+
+-- Turns the waiting messages of an instance that has ended into dead letters. Expects the instance to be locked, and
+-- locks their claims and records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reject_waiting(
+    declared @extschema@.sequence_type, instance bigint, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    waiting record;
+BEGIN
+    FOR waiting IN
+        SELECT m.message_type AS type, m.idempotence_id AS key
+        FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance AND m.state = 'WAITING'
+    LOOP
+        PERFORM @extschema@._inbox_delete_claim(declared, waiting.type, waiting.key, instance);
+    END LOOP;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'FAILED', rejected = true, rejected_because = 'instance_ended',
+        last_error = coalesce(m.last_error, reason),
+        next_attempt_at = NULL, state_changed_at = now, leased_until = NULL, leased_alone = false
+    WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
+END $$;
+
+-- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
+-- is complete. Returns whether a message is READY. Expects the instance to be locked.
+--
+--     processed     the position that was just processed, if any
+--     may_release   false if the caller knows that no message waits for this one
+CREATE OR REPLACE FUNCTION @extschema@._inbox_release_successors(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint DEFAULT NULL,
+    may_release boolean DEFAULT true)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_stored boolean := instance.id IS NOT NULL AND @extschema@._inbox_stores(instance.id);
+    ready      bigint[];
+BEGIN
+    IF instance.id IS NULL THEN
+        RETURN false;
+    ELSIF declared.ordering = 'position' THEN
+        instance := @extschema@._inbox_advance(declared, instance, processed, has_stored);
+    END IF;
+    IF has_stored AND may_release THEN
+        ready := @extschema@._inbox_releasable(declared, instance, @extschema@._inbox_is_recording(declared));
+    END IF;
+    IF ready <> '{}' THEN
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ready, declared.ordering = 'arrival'
+            OR cardinality(ready) = 1 AND NOT @extschema@._inbox_stores(instance.id, 'READY'));
+        RETURN true;
+    ELSIF has_stored AND @extschema@._inbox_stores(instance.id, 'READY') THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY[instance.id]);
+        RETURN true;
+    ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
+        PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
+    ELSIF has_stored AND declared.ordering <> 'arrival' AND @extschema@._inbox_was_cut_off(instance) THEN
+        -- What they waited for has failed (see _inbox_follows_stored), and this instance does not expire again.
+        PERFORM @extschema@._inbox_reject_waiting(
+            declared, instance.id, @extschema@._inbox_ended_reason('waits for one that has failed'));
+    END IF;
+    RETURN false;
+END $$;
+
+-- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'arrival' AND NOT @extschema@._inbox_arrival_is_complete(declared, instance.id) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    END IF;
+    PERFORM @extschema@._inbox_release_successors(declared, instance);
+END $$;
+
+-- Ends an open instance. Its waiting messages become dead letters. Those that are READY can still be handed out.
+-- Expects the instance to be locked.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_instance(
+    declared @extschema@.sequence_type, instance bigint, new_state text, by_operator boolean, reason text)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    expiry timestamptz := now + declared.retention;     -- a stream was to be kept for ever
+BEGIN
+    PERFORM @extschema@._inbox_reject_waiting(declared, instance, reason);
+    IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
+        UPDATE @extschema@.sequenced_message m SET position = NULL
+        WHERE m.sequence_instance_id = instance AND m.state <> 'READY';
+    END IF;
+    UPDATE @extschema@.sequence_instance i SET
+        state = new_state, closed_at = now, closed_by_operator = by_operator,
+        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
+    WHERE i.id = instance;
+END $$;
+
+-- Finds the new messages of a batch that are simple cases. An ordering is free to plan none.
+--
+--     fresh          the subscripts of the new messages
+--     will_process   whether the caller runs those that may run
+--     may_store      whether the plan may have messages that must be stored
+--     are_incoming   whether they are the first INCOMING ones of their instances. No other message may pass those
+--     ns             the subscripts of the planned messages
+--     states         for each of them: PROCESSED, READY or WAITING
+--     places         for each of them, its place
+CREATE OR REPLACE FUNCTION @extschema@._inbox_plan_batch(
+    declared @extschema@.sequence_type, instances bigint[], types text[], positions bigint[], fresh integer[],
+    will_process boolean, may_store boolean, are_incoming boolean, OUT ns integer[], OUT states text[],
+    OUT places bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(p.n), array_agg(p.state), array_agg(p.place) INTO ns, states, places
+    FROM (
+        SELECT * FROM @extschema@._inbox_arrival_plan(declared, instances, fresh, will_process, are_incoming)
+        WHERE declared.ordering = 'arrival'
+        UNION ALL
+        SELECT * FROM @extschema@._inbox_conditions_plan(declared, instances, types, fresh, will_process)
+        WHERE declared.ordering = 'conditions'
+        UNION ALL
+        SELECT * FROM @extschema@._inbox_position_plan(instances, positions, fresh, will_process, are_incoming)
+        WHERE declared.ordering = 'position'
+        UNION ALL
+        SELECT unnest(fresh), CASE WHEN will_process THEN 'PROCESSED' ELSE 'READY' END, NULL
+        WHERE declared.name IS NULL) AS p
+    WHERE may_store OR p.state = 'PROCESSED';
+END $$;
+
+-- Which instances such a plan has completed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.ordering = 'conditions' THEN
+        RETURN @extschema@._inbox_conditions_completed(declared, instances);
+    ELSIF declared.required_types = '{}' THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(
+        SELECT i.id FROM (SELECT DISTINCT unnest(instances) OFFSET 0) AS i (id)
+        WHERE @extschema@._inbox_position_is_complete(declared, i.id));
+END $$;
+-- The steps in the life of a message, for all orderings. Every public function is made of them.
+
+-- Releases what waited for a message that has left this instance. The library calls this, too. Locks the instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    locked @extschema@.sequence_instance := @extschema@._inbox_lock_instance(instance);
+BEGIN
+    PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
+END $$;
+
+-- Stores a message as the decision on it says, and returns the id of its record. A rejected message becomes a dead
+-- letter and loses its claim. Expects the claim, and unless the decision is 'incoming', the instance to be locked.
+--
+--     message         has the place that _inbox_decide() has found, and why it was rejected
+--     keeps_content   as in _inbox_store_message()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_decided(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, decision text, reason text)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    message.sequence_instance_id := instance.id;
+    message.last_error := CASE decision WHEN 'rejected' THEN reason END;
+    message.state := CASE decision
+        WHEN 'process' THEN 'READY' WHEN 'buffered' THEN 'WAITING' WHEN 'incoming' THEN 'INCOMING' ELSE 'FAILED'
+    END;
+    IF decision = 'rejected' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+    ELSIF decision = 'buffered' AND NOT @extschema@._inbox_was_cut_off(instance) THEN
+        instance := @extschema@._inbox_reopen(declared, instance);
+    ELSIF decision = 'process' THEN
+        instance := @extschema@._inbox_open_line(declared, instance);
+    END IF;
+    RETURN @extschema@._inbox_store_message(message, payload, keeps_content);
+END $$;
+
+-- Carries out the results of _inbox_admit(), and expects its claim and its locks. Returns the id of the message's
+-- record, or NULL if it counts as processed.
+--
+--     will_process   whether the caller runs a message that may run. Otherwise, it is stored as READY
+CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, decision text, reason text, will_process boolean)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    failed_in bigint := message.sequence_instance_id;
+    stored    bigint;
+    ignored   boolean;     -- PERFORM would be a statement for the executor
+BEGIN
+    IF decision = 'process' AND will_process THEN
+        IF failed_in IS NOT NULL OR @extschema@._inbox_keeps_snapshot() THEN     -- an old snapshot may miss a failure
+            PERFORM @extschema@._inbox_resolve_failure(
+                message.message_type, message.idempotence_id, coalesce(failed_in, instance.id));
+        END IF;
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
+    ELSE
+        stored := @extschema@._inbox_store_decided(declared, instance, message, payload, false, decision, reason);
+        IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
+            PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
+        END IF;
+    END IF;
+    IF failed_in IS NOT NULL AND failed_in IS DISTINCT FROM instance.id AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_message_has_passed(failed_in);     -- it was resent with another context
+    END IF;
+    RETURN stored;
+END $$;
+
+-- Returns the first INCOMING messages of an instance, or with NULL, all.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_first_incoming(line bigint, at_most integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(SELECT m.id FROM @extschema@._inbox_incoming m WHERE m.instance = line ORDER BY m.arrival
+        LIMIT at_most);
+END $$;
+
+-- Gives the first INCOMING messages their places, by default all. Expects the instance to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, incoming bigint[] DEFAULT NULL)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    stored  bigint;
+    message @extschema@.sequenced_message;
+    verdict record;
+BEGIN
+    incoming := coalesce(incoming, @extschema@._inbox_first_incoming(instance.id, NULL));
+    IF incoming = '{}' THEN
+        RETURN instance;
+    END IF;
+    instance := @extschema@._inbox_open_line(declared, instance);
+    FOREACH stored IN ARRAY incoming LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        verdict := @extschema@._inbox_decide(
+            declared, instance, message.message_type, message.idempotence_id, message.position);
+        instance := verdict.instance;
+        message := @extschema@._inbox_without_content(message);
+        message.position := verdict.place;
+        message.rejected_because := verdict.rejected_because;
+        PERFORM @extschema@._inbox_store_decided(
+            declared, instance, message, NULL, true, verdict.decision, verdict.reason);
+    END LOOP;
+    RETURN @extschema@._inbox_lock_instance(instance.id);
+END $$;
+
+-- Does the same for a call on one message, or returns NULL if there are more than 100. Polls settle such a backlog in
+-- parts, so that no call runs into its statement_timeout for ever.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_few(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+DECLARE
+    incoming bigint[];
+BEGIN
+    IF instance.id IS NULL OR NOT @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        RETURN instance;
+    END IF;
+    incoming := @extschema@._inbox_first_incoming(instance.id, 101);
+    RETURN CASE WHEN cardinality(incoming) <= 100 THEN @extschema@._inbox_settle(declared, instance, incoming) END;
+END $$;
+
+-- Marks a failed message as READY, or as WAITING if a predecessor is missing. Returns 'requeued', or why the sequence
+-- rejects it, or NULL if another transaction has claimed it. Expects the instance to be locked, and takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    place   bigint := message.position;
+    verdict record;
+BEGIN
+    IF message.rejected AND place IS NULL AND @extschema@._inbox_has_positions(declared) THEN
+        RETURN 'position_unknown';
+    ELSIF coalesce(
+        @extschema@._inbox_sequence_of(message.message_type) <> declared.name,
+        message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared))
+    THEN
+        RETURN 'type_undeclared';
+    ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN
+        RETURN NULL;
+    ELSIF declared.ordering = 'arrival' AND declared.on_failure = 'skip'
+        AND @extschema@._inbox_is_dead(message.state, message.next_attempt_at)
+    THEN
+        place := @extschema@._inbox_rejoin_line(message);
+    END IF;
+
+    verdict := @extschema@._inbox_decide(
+        declared, @extschema@._inbox_open_line(declared, instance), message.message_type, message.idempotence_id,
+        place);
+    IF verdict.decision = 'rejected' THEN
+        PERFORM @extschema@._inbox_delete_claim(declared, message.message_type, message.idempotence_id, instance.id);
+        RETURN verdict.rejected_because;
+    ELSIF verdict.decision = 'buffered' OR verdict.place IS DISTINCT FROM message.position THEN
+        UPDATE @extschema@.sequenced_message m SET
+            state = 'WAITING', position = verdict.place, next_attempt_at = NULL, rejected = false,
+            rejected_because = NULL, state_changed_at = now
+        WHERE m.id = message.id;
+        IF NOT @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            PERFORM @extschema@._inbox_reopen(declared, verdict.instance);
+        END IF;
+    END IF;
+    IF verdict.decision = 'process' THEN
+        PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
+            NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
+    ELSIF declared.ordering = 'arrival' THEN     -- if the line was sorted, it may have another head
+        PERFORM @extschema@._inbox_release_successors(declared, verdict.instance);
+    END IF;
+    RETURN 'requeued';
+END $$;
+
+-- Returns due retries of these instances, in order: up to this many in all, but at least one of each. A line can have
+-- any number that are not due, so it reads only the first ones and those that have been due the longest.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[], at_most integer DEFAULT 100)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN ARRAY(
+        SELECT r.id
+        FROM (
+            SELECT d.id, greatest(at_most / count(*) OVER (), 1) AS share
+            FROM (SELECT DISTINCT unnest(instances)) AS d (id)) AS i
+        CROSS JOIN LATERAL (
+            SELECT f.id, f.position FROM (
+                SELECT o.id, o.position, o.next_attempt_at FROM @extschema@._inbox_retries o WHERE o.instance = i.id
+                ORDER BY o.position, o.id LIMIT i.share) AS f
+            WHERE f.next_attempt_at <= now
+            UNION (
+                SELECT o.id, o.position FROM @extschema@._inbox_retries_by_time o
+                WHERE o.instance = i.id AND o.next_attempt_at <= now ORDER BY o.next_attempt_at LIMIT i.share)
+            ORDER BY 2, 1 LIMIT i.share) AS r);
+END $$;
+
+-- Requeues retries. Those that the sequence rejects become dead letters. Expects their instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_requeue_all(declared @extschema@.sequence_type, retries bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    retry   bigint;
+    message @extschema@.sequenced_message;
+    outcome text;
+BEGIN
+    FOREACH retry IN ARRAY retries LOOP
+        -- 1. A has locked the instance, and has listed its retries.
+        -- 2. A resend in another context deletes one, replaces it, or fails again, and commits. Without a line, it
+        --    needs no lock here.
+        -- 3. A must leave that one alone, unless it is still a due retry.
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
+        CONTINUE WHEN (message.state = 'FAILED' AND message.next_attempt_at <= clock_timestamp()) IS NOT TRUE;
+        outcome := @extschema@._inbox_requeue(
+            declared, @extschema@._inbox_lock_instance(message.sequence_instance_id), message);
+        IF outcome <> 'requeued' THEN
+            UPDATE @extschema@.sequenced_message m
+                SET next_attempt_at = NULL, rejected = true, rejected_because = outcome
+            WHERE m.id = retry;
+            -- It may hold nothing back any more.
+            PERFORM @extschema@._inbox_message_has_passed(message.sequence_instance_id);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Does the same, but leaves out a message that another transaction has in flight. Halving finds that one with few
+-- subtransactions: above 64, every snapshot on the server gets slower. Locks the records without waiting.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, retries bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    half        integer := cardinality(retries) / 2;
+    old_timeout text;
+BEGIN
+    IF retries <> '{}' THEN
+        -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = ANY (retries) FOR UPDATE NOWAIT;
+        old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+        PERFORM @extschema@._inbox_requeue_all(declared, retries);
+        PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    END IF;
+EXCEPTION
+    WHEN lock_not_available THEN
+        IF half > 0 THEN
+            PERFORM @extschema@._inbox_try_requeue(declared, retries[:half]);
+            PERFORM @extschema@._inbox_try_requeue(declared, retries[half + 1:]);
+        END IF;
+END $$;
+
+-- Hands out a stored message: it counts as processed when this transaction commits. Returns its record, or NULL if
+-- there is none. Expects the claim, and the instance to be locked. Locks the record.
+--
+--     with_time   as in _inbox_mark_processed(). A plain retry always gets the time, so that a late inbox_fail() cannot
+--                 bring it back
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    kind    text := CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END;
+    message @extschema@.sequenced_message;
+    ignored text;     -- PERFORM would be a statement for the executor
+BEGIN
+    DELETE FROM @extschema@.sequenced_message m WHERE m.id = stored RETURNING m.* INTO message;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_mark_processed(
+            declared, message.message_type, message.idempotence_id, message.created_at,
+            with_time OR instance.id IS NULL AND message.state = 'FAILED');
+        ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
+        ignored := @extschema@._inbox_count(kind, message.message_type, 'released');
+        IF message.attempts > 0 THEN
+            ignored := @extschema@._inbox_count(kind, message.message_type, 'retried');
+        END IF;
+    END IF;
+    RETURN message;
+END $$;
+
+-- The handler has failed after a savepoint that was set too late. An answer of false would lose the message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_processed_here(message text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('this transaction itself has processed message "%s"', @extschema@._inbox_shorten(message)),
+        DETAIL = 'It would count as processed after the commit, although its handler has failed.',
+        HINT = 'Set the savepoint before the message is received. '
+            'Roll back to it, or roll back everything, and then record the failure.';
+END $$;
+
+-- Stores a message as FAILED, with the attempts, errors and next_attempt_at that it brings. Expects the instance to be
+-- locked, and the caller to have deleted the claim.
+--
+--     keeps_content   as in _inbox_store_message()
+--     known           the record that it already has
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_failure(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, known @extschema@.sequenced_message)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    stand record := @extschema@._inbox_place_failure(declared, instance, message, known);
+BEGIN
+    message.state := 'FAILED';
+    message.sequence_instance_id := instance.id;
+    message.position := stand.place;
+    message.rejected_because := stand.rejected_because;
+    message.next_attempt_at := CASE WHEN stand.rejected_because IS NULL THEN message.next_attempt_at END;
+    IF known.invalid ->> 'consumer' <> declared.name THEN     -- another sequence has declared its type since
+        message.invalid := known.invalid || jsonb_build_object('consumer', declared.name);
+    END IF;
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content);
+    IF instance.id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_end_lease(instance.id, NULL);
+        PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+    END IF;
+    IF @extschema@._inbox_uses_lines(declared) AND known.sequence_instance_id <> instance.id THEN
+        -- It has failed in another context before.
+        PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
+    END IF;
+    IF message.errors IS NOT NULL THEN
+        PERFORM @extschema@._inbox_count(
+            CASE WHEN instance.id IS NULL THEN 'consumer' ELSE 'sequence' END, message.message_type, 'failed');
+    END IF;
+END $$;
+
+-- Locks the instance of a stored message, settles its INCOMING messages, and reads the message after that. For a plain
+-- consumer, it only reads the message, and the declaration and the instance are NULL.
+--
+--     settles_all   whether it also settles a backlog of more than 100 messages
+--     message       the record with an empty payload, or NULL if it is gone
+CREATE OR REPLACE FUNCTION @extschema@._inbox_open_message(
+    stored bigint, settles_all boolean DEFAULT true, OUT declared @extschema@.sequence_type,
+    OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF stored IS NULL THEN
+        PERFORM @extschema@._inbox_check_text('message_id', NULL, 20);
+    END IF;
+    LOOP
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved during the wait
+        instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
+        declared := @extschema@._inbox_declaration(instance.name);
+        instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
+            CASE WHEN settles_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
+    END LOOP;
+    message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
+END $$;
+-- The admission of a new message with a context: its locks, its claim, and the decision of its ordering.
+-- _inbox_insert_claim() explains the purpose of a claim.
+
+-- Claims a message of an arrival stream. Then looks for a line again, because the claim may have waited:
+--
+--     1. A finds no line, and so locks nothing.
+--     2. B records a failure in the same context, which starts a line, and commits.
+--     3. A gets the claim. Without the second look, it would overtake that failure.
+--
+-- A cannot wait for that line, because whoever has locked it may be waiting for A's claim.
+--
+--     instance     the line that the caller has locked, or NULL. Afterwards, the line that the message must join
+--     is_claimed   false for a duplicate
+--     is_busy      whether another transaction has locked that line
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    lock record;
+BEGIN
+    is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+    is_busy := false;
+    IF is_claimed AND instance.id IS NULL AND @extschema@._inbox_has_line(declared, context) THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        instance := lock.instance;
+        is_busy := lock.is_busy;
+    END IF;
+END $$;
+
+-- Does the same for a message that may replace its own failure. That needs the lock of the line, so this does wait for
+-- one that has appeared: the inner block gives the claim back first, and the loop begins again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
+    purpose text, OUT is_claimed boolean, OUT is_busy boolean)
+LANGUAGE plpgsql AS $$
+BEGIN
+    is_busy := false;
+    LOOP
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
+        BEGIN
+            IF instance.id IS NULL THEN
+                instance := @extschema@._inbox_lock_line(declared, context);
+            END IF;
+            is_claimed := @extschema@._inbox_insert_claim(declared, type, key, instance.id, purpose);
+            EXIT WHEN NOT is_claimed OR instance.id IS NOT NULL OR NOT @extschema@._inbox_has_line(declared, context);
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+END $$;
+
+-- Does _inbox_admit() for an arrival stream. It claims first, because most contexts have no instance to decide in.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_then_decide(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    claim   record;
+    settled @extschema@.sequence_instance;
+    verdict record;
+BEGIN
+    IF may_replace THEN
+        claim := @extschema@._inbox_arrival_reclaim(declared, instance, context, type, key, purpose);
+    ELSE
+        claim := @extschema@._inbox_arrival_claim(declared, instance, context, type, key, purpose);
+    END IF;
+    IF NOT claim.is_claimed THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := claim.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    IF instance.id IS NULL THEN     -- nothing is in line
+        decision := 'process';
+        RETURN;
+    END IF;
+
+    -- The INCOMING messages get their places first. If they cannot, it becomes one of them.
+    settled := CASE
+        WHEN claim.is_busy THEN NULL
+        WHEN message.sequence_instance_id IS NULL THEN @extschema@._inbox_settle_few(declared, instance)
+        ELSE @extschema@._inbox_settle(declared, instance)
+    END;
+    IF settled.id IS NULL THEN
+        decision := 'incoming';
+        reason := 'waits for an earlier message of its context';
+        RETURN;
+    ELSIF message.sequence_instance_id = instance.id THEN     -- it takes the place of its failure
+        message.position := (@extschema@._inbox_find_message(type, key, false)).position;
+    END IF;
+    verdict := @extschema@._inbox_decide(declared, settled, type, key, message.position);
+    instance := verdict.instance;
+    message.position := verdict.place;
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Does _inbox_admit() for the other orderings. They decide first, because their claims record whether a message runs.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decide_then_claim(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type    text := message.message_type;
+    key     text := message.idempotence_id;
+    verdict record;
+BEGIN
+    IF may_replace AND @extschema@._inbox_uses_lines(declared) THEN
+        PERFORM @extschema@._inbox_lock_old_instance(declared, context, type, key);
+    END IF;
+    instance := CASE
+        WHEN instance.id IS NULL THEN @extschema@._inbox_lock_context(declared, context)
+        ELSE coalesce(@extschema@._inbox_settle_few(declared, instance), instance)
+    END;
+    verdict := @extschema@._inbox_decide(declared, instance, type, key, message.position);
+    IF NOT @extschema@._inbox_insert_claim(
+        declared, type, key, instance.id, CASE verdict.decision WHEN 'process' THEN purpose ELSE 'stored' END)
+    THEN
+        decision := 'duplicate';
+        RETURN;
+    END IF;
+    instance := verdict.instance;
+    message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
+    message.rejected_because := verdict.rejected_because;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Claims a new message and decides on it. _inbox_accept() carries out the results.
+--
+--     instance       the locked instance of the context. With NULL, this locks it, but for an arrival stream only if
+--                    the message may have a record. Afterwards, NULL means that an arrival context has no line
+--     message        afterwards also has its place, why it is rejected, and the instance of an earlier failure
+--     will_process   whether the caller runs it as soon as it may. Its claim is then marked as processed right away
+--     may_replace    whether it may have a record
+--     decision       that of _inbox_decide(), 'duplicate', or 'incoming' if it can only get its place later
+--     reason         why it cannot run
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
+    declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
+    INOUT message @extschema@.sequenced_message, will_process boolean, may_replace boolean, OUT decision text,
+    OUT reason text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    purpose text := CASE WHEN will_process THEN 'processed' ELSE 'stored' END;
+    verdict record;
+BEGIN
+    IF declared.ordering = 'arrival' THEN
+        verdict := @extschema@._inbox_claim_then_decide(declared, instance, context, message, purpose, may_replace);
+    ELSE
+        verdict := @extschema@._inbox_decide_then_claim(declared, instance, context, message, purpose, may_replace);
+    END IF;
+    instance := verdict.instance;
+    message := verdict.message;
+    decision := verdict.decision;
+    reason := verdict.reason;
+END $$;
+
+-- Returns what is known about a duplicate. Raises an error if its position shows that it is a different message.
+--
+--     instance   the instance that has received it, or else that of the context
+--     stored     the id of its record, if it has one
+--     reason     says so if it was first received elsewhere
+--     released   whether that instance has a READY message
+CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    known         @extschema@.sequenced_message := @extschema@._inbox_find_message(
+        message.message_type, message.idempotence_id, false);
+    first_context text;
+    here          @extschema@.sequence_instance;
+BEGIN
+    stored := known.id;
+    instance := known.sequence_instance_id;
+    IF declared.ordering = 'arrival' THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context AND (i.state = 'OPEN') IS TRUE;
+        released := @extschema@._inbox_stores(coalesce(instance, here.id), 'READY');
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+    instance := coalesce(instance, @extschema@._inbox_claiming_instance(message.message_type, message.idempotence_id));
+    SELECT i.context_id INTO first_context FROM @extschema@.sequence_instance i WHERE i.id = instance;
+    IF first_context IS DISTINCT FROM context THEN
+        SELECT i.* INTO here FROM @extschema@.sequence_instance i
+        WHERE i.name = declared.name AND i.context_id = context;
+        instance := coalesce(instance, here.id);
+        reason := 'the message was received in context "' || first_context || '"';
+    END IF;
+    released := @extschema@._inbox_stores(instance, 'READY');
+END $$;
+-- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
+-- others to the code for single messages, and has the same result as that would have.
+--
+-- A batch is a set of parallel arrays, one for each field of its messages. The parameter ns has the subscripts of the
+-- messages that a step may take: the selected ones. Every lookup is a scalar subquery or has a LIMIT, so that Postgres
+-- cannot turn it into a join that reads a whole table.
+
+-- Returns the instance of each context, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT (SELECT i.id FROM @extschema@.sequence_instance i WHERE i.name = sequence AND i.context_id = c.context)
+        FROM unnest(contexts) AS c (context));
+END $$;
+
+-- Locks the instances of a batch, sorted by context, so that two batches cannot deadlock. First it creates those that
+-- the selected messages need. Returns the instance of each message, or NULL.
+--
+--     instances   the result of _inbox_find_instances(), or NULL if no message is selected
+--     spared      the messages that need no lock. Their instance is NULL in the result
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_batch(
+    declared @extschema@.sequence_type, contexts text[], instances bigint[], ns integer[], spared integer[])
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    needs_all boolean := declared.ordering <> 'arrival';
+    subscript integer;
+BEGIN
+    IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
+    ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
+        RETURN instances;
+    END IF;
+    FOREACH subscript IN ARRAY coalesce(spared, '{}') LOOP
+        contexts[subscript] := NULL;
+    END LOOP;
+    RETURN ARRAY(
+        WITH locked AS MATERIALIZED (
+            SELECT c.members, (
+                SELECT i.id FROM @extschema@.sequence_instance i
+                WHERE i.name = declared.name AND i.context_id = c.context AND (needs_all OR i.state = 'OPEN' OR (
+                    SELECT true FROM @extschema@._inbox_incoming m WHERE m.instance = i.id LIMIT 1))
+                FOR NO KEY UPDATE) AS instance
+            FROM (SELECT contexts[n] COLLATE "C" AS context, array_agg(n) AS members
+                FROM generate_subscripts(contexts, 1) AS n GROUP BY 1 ORDER BY 1) AS c)
+        SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
+END $$;
+
+-- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL. It
+-- locks the others.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(
+    declared @extschema@.sequence_type, contexts text[], ns integer[])
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    instances bigint[] := @extschema@._inbox_find_instances(declared.name, contexts);
+    locked    bigint[];
+    busy      bigint;
+BEGIN
+    IF array_position(instances, NULL) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
+        instances := @extschema@._inbox_find_instances(declared.name, contexts);
+    END IF;
+    locked := ARRAY(
+        SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (instances) FOR NO KEY UPDATE SKIP LOCKED);
+    FOREACH busy IN ARRAY ARRAY(SELECT unnest(instances) EXCEPT SELECT unnest(locked)) LOOP
+        instances := array_replace(instances, busy, NULL);
+    END LOOP;
+    RETURN instances;
+END $$;
+
+-- Updates each instance once: for the reason, see _inbox_lock_instance(). A line that is not complete is open
+-- afterwards. Expects them to be locked.
+--
+--     touched    all instances in which the batch has processed or stored a message
+--     passed     an instance once for each message that was processed in it
+--     complete   the instances to close
+CREATE OR REPLACE FUNCTION @extschema@._inbox_update_instances(
+    declared @extschema@.sequence_type, touched bigint[], passed bigint[], complete bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF complete <> '{}' THEN
+        PERFORM @extschema@._inbox_close_instances(declared, complete);
+        IF NOT @extschema@._inbox_has_positions(declared) THEN
+            touched := ARRAY(SELECT unnest(touched) EXCEPT SELECT unnest(complete));
+        END IF;
+    END IF;
+    IF declared.ordering = 'arrival' THEN
+        UPDATE @extschema@.sequence_instance i
+        SET state = 'OPEN', closed_at = NULL, closed_by_operator = false, retain_until = 'infinity'
+        WHERE i.id = ANY (touched);
+    ELSE
+        UPDATE @extschema@.sequence_instance i SET next_position = CASE
+            WHEN i.next_position IS NOT NULL THEN i.next_position + cardinality(array_positions(passed, i.id))
+        END
+        WHERE i.id = ANY (touched);
+    END IF;
+END $$;
+
+-- Claims the selected new messages, all or none. Returns false if another transaction has claimed or stored one of them
+-- since the caller looked, or has started a line for it. Expects the gate, and the instances to be locked.
+--
+--     aliases   the other claim names of the messages. It also returns false if one may be known under them
+--     states    for each selected message, its state in the plan
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_all(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
+    ns integer[], states text[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_insert_claims(declared, types, keys, instances, ns, states);
+    IF @extschema@._inbox_any_is_known_as(aliases, keys, ns) THEN
+        RAISE SQLSTATE 'IB001';
+    ELSIF EXISTS (
+        SELECT FROM unnest(ns) AS n
+        WHERE (SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+           OR instances[n] IS NULL AND contexts[n] IS NOT NULL AND (
+               SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+               WHERE l.name = declared.name AND l.context_id = contexts[n]))
+    THEN
+        RAISE SQLSTATE 'IB001';
+    END IF;
+    RETURN true;
+EXCEPTION
+    WHEN unique_violation OR SQLSTATE 'IB001' THEN
+        RETURN false;
+END $$;
+
+-- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
+-- With position ordering, they must have the next positions.
+--
+--     positions    those that the batch gives them, which must be the stored ones. NULL with arrival ordering
+--     ns           afterwards only has the messages of those contexts
+--     records      the ids of their records
+--     successors   the records that the runs release
+--     released     the instance of each of those
+--     complete     the lines that the runs leave empty
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    WITH run AS (
+        SELECT c.instance, c.ns, line.ids[:c.length] AS ids,
+            -- Only an arrival line has no next position. It is complete if no record follows the run.
+            i.next_position IS NULL AND cardinality(line.ids) = c.length AND NOT i.has_incoming AS is_complete,
+            -- The record that follows is released, unless there is a gap before its position.
+            CASE WHEN (line.places[c.length + 1] - c.length <> i.next_position) IS NOT TRUE
+                THEN line.ids[c.length + 1]
+            END AS successor
+        -- c: the selected messages of each context, in the order of the batch.
+        FROM (SELECT b.*, cardinality(b.ns) AS length FROM @extschema@._inbox_by_instance(instances, ns) AS b) AS c
+        -- i: its instance, if that is open and has no retry, dead letter, skipped or forced message in the way.
+        CROSS JOIN LATERAL (
+            SELECT l.next_position, l.has_incoming FROM @extschema@._inbox_line l
+            WHERE l.id = c.instance AND (l.state = 'OPEN' AND l.processed_ahead = '{}' AND NOT l.has_retry AND CASE
+                WHEN l.next_position IS NULL THEN declared.on_failure = 'skip' OR l.last_failed IS NULL
+                ELSE greatest(0, l.last_failed, l.last_skipped) < l.next_position
+            END) IS TRUE
+            LIMIT 1) AS i
+        -- line: the front of the line, with one record more than the batch has messages. A second READY one is read
+        -- only to notice it.
+        CROSS JOIN LATERAL (
+            SELECT array_agg(m.id) AS ids, array_agg(m.position) AS places, count(*) FILTER (
+                WHERE m.idempotence_id = keys[c.ns[m.rank]] AND m.message_type = types[c.ns[m.rank]]
+                  AND (m.position <> positions[c.ns[m.rank]]) IS NOT TRUE) AS matches,
+                count(*) FILTER (WHERE m.rank = 1) AS ready
+            FROM (
+                (SELECT o.id, o.position, o.message_type, o.idempotence_id, 1 AS rank
+                 FROM @extschema@.sequenced_message o
+                 WHERE o.sequence_instance_id = c.instance AND o.state = 'READY' LIMIT 2)
+                UNION ALL
+                (SELECT o.id, o.position, o.message_type, o.idempotence_id,
+                     1 + row_number() OVER (ORDER BY o.position ROWS CURRENT ROW)
+                 FROM @extschema@.sequenced_message o
+                 WHERE o.sequence_instance_id = c.instance AND o.state = 'WAITING' LIMIT c.length)
+                ORDER BY rank) AS m) AS line
+        -- The records are the selected messages, in their order. Only the first is READY, and it has a place. No
+        -- WAITING one can be ahead of it: with no failure in the way, that would have been released, too.
+        WHERE line.matches = c.length AND line.ready = 1 AND line.places[1] > 0
+          -- Positions begin with the next one, and have no gap.
+          AND (i.next_position IS NULL
+              OR line.places[1] = i.next_position AND line.places[c.length] - c.length = i.next_position - 1))
+    SELECT ARRAY(SELECT unnest(o.ns) FROM run o), ARRAY(SELECT unnest(o.ids) FROM run o),
+        array_agg(r.successor) FILTER (WHERE r.successor IS NOT NULL),
+        array_agg(r.instance) FILTER (WHERE r.successor IS NOT NULL), array_agg(r.instance) FILTER (WHERE r.is_complete)
+    INTO ns, records, successors, released, complete
+    FROM run r;
+END $$;
+
+-- Deletes the records of messages that count as processed when this transaction commits. Expects their instances, or
+-- else the records, to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    kind  text := CASE WHEN declared.name IS NULL THEN 'consumer' ELSE 'sequence' END;
+    taken record;
+BEGIN
+    FOR taken IN
+        WITH deleted AS (
+            DELETE FROM @extschema@.sequenced_message m WHERE m.id = ANY (records)
+            RETURNING m.message_type, m.idempotence_id, m.attempts, m.created_at)
+        SELECT d.message_type AS type, array_agg(d.idempotence_id) AS keys, min(d.created_at) AS since,
+            count(*) FILTER (WHERE d.attempts > 0) AS retries
+        FROM deleted d GROUP BY d.message_type
+    LOOP
+        PERFORM @extschema@._inbox_mark_all_processed(declared, taken.type, taken.keys, taken.since);
+        PERFORM @extschema@._inbox_count(kind, taken.type, 'released', cardinality(taken.keys));
+        PERFORM @extschema@._inbox_count(kind, taken.type, 'retried', taken.retries);
+    END LOOP;
+END $$;
+
+-- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
+-- taken. Expects the instances to be locked, and locks the records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[], ns integer[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    records  bigint[];
+    runs     record;
+    passed   bigint[];
+    instance bigint;
+BEGIN
+    IF declared.name IS NULL THEN
+        -- A failed message's record must not be locked before its claim, and one that this waited for may have failed.
+        SELECT array_agg(n), array_agg(m.id) INTO ns, records
+        FROM unnest(ns) AS n
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.message_type = types[n] AND o.idempotence_id = keys[n]
+              AND (o.state = 'READY' AND o.sequence_instance_id IS NULL) IS TRUE
+            FOR UPDATE SKIP LOCKED) AS m;
+        PERFORM @extschema@._inbox_hand_out_records(declared, records);
+    ELSIF declared.ordering = 'conditions' THEN
+        SELECT r.* INTO ns, records FROM @extschema@._inbox_conditions_runs(declared, instances, types, keys, ns) AS r;
+        PERFORM @extschema@._inbox_hand_out_records(declared, records);
+        FOREACH instance IN ARRAY ARRAY(SELECT DISTINCT instances[n] FROM unnest(ns) AS n) LOOP
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance));
+        END LOOP;
+    ELSE
+        runs := @extschema@._inbox_find_runs(
+            declared, instances, types, keys, CASE WHEN @extschema@._inbox_has_positions(declared) THEN positions END,
+            ns);
+        ns := runs.ns;
+        passed := ARRAY(SELECT instances[n] FROM unnest(ns) AS n);
+        PERFORM @extschema@._inbox_hand_out_records(declared, runs.records);
+        PERFORM @extschema@._inbox_mark_ready(runs.released, runs.successors, true);
+        PERFORM @extschema@._inbox_update_instances(
+            declared, passed, passed, runs.complete || @extschema@._inbox_completed_by_batch(declared, passed));
+    END IF;
+    RETURN coalesce(ns, '{}');
+END $$;
+
+-- Writes the records of the selected messages, unless their state is PROCESSED. Expects their claims.
+--
+--     are_due   whether those that do not wait get a due time
+CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_records(
+    types text[], keys text[], instances bigint[], labels text[], payloads bytea[], message_keys bytea[],
+    all_headers jsonb[], ns integer[], states text[], places bigint[], are_due boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    INSERT INTO @extschema@.sequenced_message
+        (message_type, idempotence_id, sequence_instance_id, position, state, next_attempt_at, state_changed_at,
+         payload, message_key, headers, label, is_tombstone)
+    SELECT types[p.n], keys[p.n], instances[p.n], p.place, p.state,
+        CASE WHEN are_due AND p.state <> 'WAITING' THEN now END, now,
+        payloads[p.n], message_keys[p.n], all_headers[p.n], labels[p.n], payloads[p.n] IS NULL
+    FROM (SELECT u.* FROM unnest(ns, states, places) AS u (n, state, place) WHERE u.state <> 'PROCESSED'
+        ORDER BY u.n) AS p;
+END $$;
+
+-- Stores the claimed messages of a plan that are READY or WAITING, and updates the instances of all. Expects the
+-- instances to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
+    declared @extschema@.sequence_type, types text[], keys text[], instances bigint[], labels text[],
+    payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[], states text[], places bigint[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    are_heads boolean := declared.ordering IS DISTINCT FROM 'conditions';     -- the READY ones, for sure
+    used      record;
+BEGIN
+    IF 'PROCESSED' <> ANY (states) THEN
+        PERFORM @extschema@._inbox_insert_records(
+            types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_heads);
+    END IF;
+    SELECT array_agg(instances[p.n]) AS touched, array_agg(instances[p.n]) FILTER (WHERE p.state = 'READY') AS ready,
+        coalesce(array_agg(instances[p.n]) FILTER (WHERE p.state = 'PROCESSED'), '{}') AS passed
+    INTO used
+    FROM unnest(ns, states) AS p (n, state) WHERE instances[p.n] IS NOT NULL;
+    IF used.touched IS NOT NULL THEN
+        PERFORM @extschema@._inbox_update_instances(
+            declared, used.touched, used.passed, @extschema@._inbox_completed_by_batch(declared, used.passed));
+        PERFORM @extschema@._inbox_notify(used.ready);
+    END IF;
+    IF NOT are_heads AND used.ready IS NOT NULL THEN
+        PERFORM @extschema@._inbox_promote_heads(ARRAY(SELECT DISTINCT unnest(used.ready)));
+    END IF;
+END $$;
+-- Set-based steps for INCOMING messages: a batch stores them without the lock of their instance, and a poll gives them
+-- their places. batch.sql explains the parameters.
+
+-- Whether nothing of a line can run until a backoff has ended.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_backing_off(line bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN (
+        SELECT l.head IS NULL AND now < (
+            SELECT r.next_attempt_at FROM @extschema@._inbox_retries_by_time r WHERE r.instance = l.id
+            ORDER BY 1 LIMIT 1)
+        FROM @extschema@._inbox_line l WHERE l.id = line) IS TRUE;
+END $$;
+
+-- Finds the contexts in which a take would only store the selected new messages, while a poll has work there: a head, a
+-- due retry or INCOMING messages. A batch must not lock those, because it keeps its locks while the handlers of other
+-- contexts run:
+--
+--     1. A batch locks a context, and stores a message behind a retry that is due.
+--     2. A poll skips the context, because it is locked.
+--     3. The batch commits, and the next one locks it again. The retry never runs.
+--
+-- The line may move on before the messages are stored. That does no harm: they then get their places as READY. It only
+-- keeps the instances from being deleted.
+--
+--     ns       afterwards only has the messages of the other contexts, or is NULL
+--     behind   the messages of those contexts, or NULL
+CREATE OR REPLACE FUNCTION @extschema@._inbox_find_behind_lines(
+    declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
+    INOUT ns integer[], OUT behind integer[])
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT array_agg(u.n) INTO behind
+    FROM (
+        SELECT b.ns FROM @extschema@._inbox_by_instance(instances, ns) AS b
+        WHERE (
+            SELECT CASE
+                -- Where messages have places, one without a place holds nothing back.
+                WHEN NOT l.has_incoming AND CASE declared.ordering
+                    WHEN 'conditions' THEN l.head IS NULL AND NOT l.has_retry
+                    ELSE declared.ordering = 'arrival' AND l.state <> 'OPEN' OR coalesce(l.last_ready, (
+                        SELECT r.position FROM @extschema@._inbox_retries r WHERE r.instance = l.id
+                        ORDER BY 1 LIMIT 1)) IS NULL
+                END THEN false
+                WHEN NOT l.has_incoming AND l.has_retry AND @extschema@._inbox_is_backing_off(l.id) THEN false
+                WHEN declared.ordering <> 'arrival' AND EXISTS (
+                    SELECT FROM unnest(b.ns) AS n WHERE CASE declared.ordering
+                        WHEN 'position' THEN positions[n] <= l.next_position
+                        ELSE @extschema@._inbox_conditions_blocker(declared, l.id, types[n], keys[n]) IS NULL
+                    END) THEN false
+                ELSE (SELECT true FROM @extschema@.sequence_instance i WHERE i.id = l.id FOR KEY SHARE SKIP LOCKED)
+            END
+            FROM @extschema@._inbox_line l WHERE l.id = b.instance)
+        OFFSET 0) AS c
+    CROSS JOIN unnest(c.ns) AS u (n);
+    IF behind IS NOT NULL THEN
+        ns := nullif(ARRAY(SELECT unnest(ns) EXCEPT SELECT unnest(behind)), '{}');
+    END IF;
+END $$;
+
+-- Claims the selected new messages and stores them as INCOMING, all or none, as in _inbox_claim_all(). Expects the
+-- gate, and the instances to be kept from being deleted.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_store_incoming(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
+    positions bigint[], labels text[], payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    states text[] := array_fill('INCOMING'::text, ARRAY[cardinality(ns)]);
+    places bigint[] := CASE
+        WHEN @extschema@._inbox_has_positions(declared) THEN ARRAY(SELECT positions[n] FROM unnest(ns) AS n)
+    END;
+BEGIN
+    IF NOT @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, ns, states) THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_insert_records(
+        types, keys, instances, labels, payloads, message_keys, all_headers, ns, states, places, are_due => true);
+    PERFORM @extschema@._inbox_notify(ARRAY(SELECT DISTINCT instances[n] FROM unnest(ns) AS n));
+    RETURN true;
+END $$;
+
+-- Gives INCOMING messages their places, if the plan for a batch of new messages has them. Returns the subscripts of
+-- those. Expects the instances to be locked, and locks the records.
+--
+--     records   the ids of the first INCOMING records of each instance, in their order
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_batch(
+    declared @extschema@.sequence_type, records bigint[], instances bigint[], types text[], positions bigint[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    plan    record := @extschema@._inbox_plan_batch(
+        declared, instances, types, positions, ARRAY(SELECT generate_subscripts(records, 1)), will_process => false,
+        may_store => true, are_incoming => true);
+    settled record;
+BEGIN
+    IF plan.ns IS NULL THEN
+        RETURN NULL;
+    END IF;
+    FOR settled IN SELECT records[p.n] AS id, p.* FROM unnest(plan.ns, plan.states, plan.places) AS p (n, state, place)
+    LOOP
+        UPDATE @extschema@.sequenced_message m SET state = settled.state, position = settled.place,
+            next_attempt_at = CASE settled.state WHEN 'READY' THEN now END, state_changed_at = now
+        WHERE m.id = settled.id;
+    END LOOP;
+    PERFORM @extschema@._inbox_update_instances(
+        declared, ARRAY(SELECT instances[n] FROM unnest(plan.ns) AS n), passed => '{}', complete => '{}');
+    PERFORM @extschema@._inbox_notify(
+        ARRAY(SELECT instances[p.n] FROM unnest(plan.ns, plan.states) AS p (n, state) WHERE p.state = 'READY'));
+    RETURN plan.ns;
+END $$;
+
+-- Settles up to this many INCOMING messages of these instances, and returns their number. Each instance gets an equal
+-- share, so that the backlog of one delays no other, and the first ones get what is left. Locks the instances, and
+-- skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
+    declared @extschema@.sequence_type, lines bigint[], at_most integer)
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    records   bigint[];
+    instances bigint[];
+    types     text[];
+    positions bigint[];
+    share     integer;
+    settled   integer[];
+    rest      record;
+BEGIN
+    lines := ARRAY(
+        SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (lines) AND (i.name = declared.name) IS TRUE
+        LIMIT at_most FOR NO KEY UPDATE SKIP LOCKED);
+    share := at_most / greatest(cardinality(lines), 1);
+    SELECT array_agg(m.id), array_agg(m.instance), array_agg(m.message_type), array_agg(m.position)
+    INTO records, instances, types, positions
+    FROM (
+        SELECT f.* FROM unnest(lines) AS l (id) CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival LIMIT share) AS f
+        UNION ALL
+        SELECT f.* FROM unnest(lines) AS l (id) CROSS JOIN LATERAL (
+            SELECT o.* FROM @extschema@._inbox_incoming o WHERE o.instance = l.id ORDER BY o.arrival
+            OFFSET share LIMIT at_most) AS f
+        LIMIT at_most) AS m;
+    IF records IS NULL THEN
+        RETURN 0;
+    ELSIF NOT @extschema@._inbox_is_recording(declared) THEN
+        settled := @extschema@._inbox_settle_batch(declared, records, instances, types, positions);
+    END IF;
+    FOR rest IN
+        SELECT instances[u.n] AS instance, array_agg(records[u.n] ORDER BY u.n) AS incoming
+        FROM (SELECT generate_subscripts(records, 1) EXCEPT SELECT unnest(settled)) AS u (n) GROUP BY 1 ORDER BY 1
+    LOOP
+        PERFORM @extschema@._inbox_settle(declared, @extschema@._inbox_lock_instance(rest.instance), rest.incoming);
+    END LOOP;
+    RETURN cardinality(records);
+END $$;
+
+-- Settles twice as many INCOMING messages as a batch has just stored in lines that are backing off. Otherwise their
+-- traffic would stay INCOMING for good, and use up what polls settle. No poll needs those instances, so the batch can
+-- keep their locks. It skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_backing_off(
+    declared @extschema@.sequence_type, instances bigint[], ns integer[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    lines  bigint[];
+    stored integer;
+BEGIN
+    SELECT array_agg(b.instance), sum(cardinality(b.ns)) INTO lines, stored
+    FROM (SELECT * FROM @extschema@._inbox_by_instance(instances, ns) OFFSET 0) AS b
+    WHERE (SELECT CASE WHEN l.has_retry THEN @extschema@._inbox_is_backing_off(l.id) END
+        FROM @extschema@._inbox_line l WHERE l.id = b.instance);
+    IF lines IS NOT NULL THEN
+        PERFORM @extschema@._inbox_try_settle(declared, lines, 2 * stored);
+    END IF;
+END $$;
+
+-- Settles up to this many INCOMING messages of a sequence with these types, in the given contexts or else in any. Locks
+-- their instances, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_some(
+    declared @extschema@.sequence_type, types text[], contexts text[], at_most integer)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    lines bigint[];
+    after bigint := 0;
+BEGIN
+    IF contexts IS NOT NULL THEN
+        lines := ARRAY(
+            SELECT l.id FROM unnest(contexts) AS c (context) CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@._inbox_line o
+                WHERE o.name = declared.name AND o.context_id = c.context AND o.has_incoming LIMIT 1) AS l);
+        PERFORM @extschema@._inbox_try_settle(declared, lines, at_most);
+        RETURN;
+    END IF;
+    WHILE at_most > 0 LOOP
+        -- Each step jumps to the next instance, however many messages the last one has.
+        WITH RECURSIVE step (instance, n) AS (
+            SELECT after, 0
+            UNION ALL
+            SELECT (
+                SELECT min((
+                    SELECT o.instance FROM @extschema@._inbox_incoming_by_type o
+                    WHERE o.message_type = t.name AND o.instance > s.instance ORDER BY 1 LIMIT 1))
+                FROM unnest(types) AS t (name)), s.n + 1
+            FROM step s WHERE s.instance IS NOT NULL AND s.n < at_most)
+        SELECT array_agg(s.instance), max(s.instance) INTO lines, after
+        FROM step s WHERE s.n > 0 AND s.instance IS NOT NULL;
+        EXIT WHEN lines IS NULL;
+        at_most := at_most - @extschema@._inbox_try_settle(declared, lines, at_most);
+    END LOOP;
+END $$;
+-- Housekeeping of instances and stored messages.
+-- Access: operator.
+
+-- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
+-- stream may never be deleted, so its dead letters that hold nothing back expire one by one, too. A position that is
+-- skipped before its turn only loses its error texts, because _inbox_advance() needs the record to pass it. Returns the
+-- number of changes. Locks only records, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    ended_before timestamptz := clock_timestamp() - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    old          bigint[];
+BEGIN
+    old := ARRAY(
+        SELECT m.id FROM @extschema@.sequenced_message m
+        WHERE m.state_changed_at < ended_before
+          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
+          AND (m.sequence_instance_id IS NULL OR (
+              SELECT CASE
+                  WHEN m.state = 'SKIPPED' THEN m.last_error IS NOT NULL OR m.errors <> '[]'
+                      OR (m.position >= i.next_position AND NOT m.rejected) IS NOT TRUE
+                  WHEN NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) THEN false
+                  WHEN s.ordering = 'arrival' THEN s.on_failure = 'skip' OR m.position IS NULL
+                  ELSE m.position < i.next_position OR m.rejected AND (m.rejected_because = 'position_taken'
+                      OR NOT EXISTS (
+                          SELECT FROM @extschema@.sequenced_message w
+                          WHERE w.sequence_instance_id = i.id AND w.state = 'WAITING'))
+              END
+              FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
+              WHERE i.id = m.sequence_instance_id))
+        ORDER BY m.state_changed_at
+        LIMIT batch_size
+        FOR UPDATE SKIP LOCKED);
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.id = ANY (old) AND (m.state <> 'SKIPPED' OR m.rejected OR (
+        SELECT m.position >= i.next_position FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+        IS NOT TRUE);
+    UPDATE @extschema@.sequenced_message m SET last_error = NULL, errors = '[]' WHERE m.id = ANY (old);
+    RETURN cardinality(old);
+END $$;
+
+-- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
+-- retention. Without a list, returns any of them. The list keeps the second look to the instances that are locked:
+--
+--     1. Housekeeping finds removable instances, and locks those that it can.
+--     2. A consumer has one of the others, and is storing a message in it.
+--     3. Without the list, the DELETE would wait for the consumer, and then delete its new message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now           timestamptz := clock_timestamp();
+    failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+BEGIN
+    RETURN ARRAY(
+        SELECT i.id
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state IN ('CLOSED', 'EXPIRED')
+          -- A range, so that Postgres expects few rows and uses the index.
+          AND i.retain_until BETWEEN '-infinity' AND now
+          AND (candidates IS NULL OR i.id = ANY (candidates))
+          AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
+          AND NOT EXISTS (
+              SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
+          AND NOT EXISTS (
+              SELECT FROM @extschema@.sequenced_message m
+              WHERE m.sequence_instance_id = i.id AND (m.state_changed_at > failed_before
+                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at)))
+        LIMIT batch_size);
+END $$;
+
+-- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
+-- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes. Locks
+-- instances, and skips locked ones.
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    ended   record;
+    changes bigint;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id
+        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state IN ('OPEN', 'EXPIRED')
+          AND o.retain_until BETWEEN '-infinity' AND now
+        LIMIT batch_size
+        FOR UPDATE OF o SKIP LOCKED));
+    GET DIAGNOSTICS changes = ROW_COUNT;
+    FOR ended IN
+        SELECT o.id, now + s.retention AS expiry
+        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN'
+          AND o.retain_until = 'infinity'
+        LIMIT batch_size
+        FOR UPDATE OF o SKIP LOCKED
+    LOOP
+        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
+        changes := changes + 1;
+    END LOOP;
+    RETURN changes;
+END $$;
+
+-- Ends the instances whose retention is over. Locks them, and skips locked ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_overdue_instances(
+    batch_size integer, OUT closed bigint, OUT expired bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    overdue record;
+BEGIN
+    closed := 0;
+    expired := 0;
+    -- An uncommitted claim locks its instance, so this skips the instance.
+    FOR overdue IN
+        SELECT i.id, i.name
+        FROM @extschema@.sequence_type s
+        JOIN @extschema@.sequence_instance i ON i.name = s.name
+        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
+          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+          AND (SELECT true FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = s.name) IS NULL
+        LIMIT batch_size
+        FOR UPDATE OF i SKIP LOCKED
+    LOOP
+        DECLARE
+            declared @extschema@.sequence_type := @extschema@._inbox_declaration(overdue.name);
+        BEGIN
+            IF @extschema@._inbox_is_complete(declared, overdue.id) THEN
+                PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
+                closed := closed + 1;
+            ELSE
+                PERFORM @extschema@._inbox_end_instance(
+                    declared, overdue.id, 'EXPIRED', false, 'the sequence instance expired');
+                expired := expired + 1;
+            END IF;
+        END;
+    END LOOP;
+END $$;
+
+-- Does one batch of each kind of work above, and returns the numbers of instances. Locks the declarations, then
+-- instances.
+--
+--     more   whether one kind has a backlog
+CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
+    batch_size integer, OUT closed bigint, OUT expired bigint, OUT removed bigint, OUT more boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    kept  bigint;
+    ended bigint[];
+BEGIN
+    -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
+    LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
+    kept := @extschema@._inbox_keep_streams(batch_size);
+    more := @extschema@._inbox_expire_stream_claims(batch_size);
+    SELECT e.* INTO closed, expired FROM @extschema@._inbox_end_overdue_instances(batch_size) AS e;
+
+    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
+    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
+    ended := @extschema@._inbox_removable_instances(ended, batch_size);  -- a message may have arrived before the lock
+    DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
+    GET DIAGNOSTICS removed = ROW_COUNT;
+
+    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
+        OR more;
+END $$;
+-- The twin of standalone/defaults.sql. Functions in SQL would be inlined whenever a call is planned, which slows down
+-- every statement that is not prepared.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload() RETURNS bytea
+LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'inbox_no_payload_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_no_payload_text() RETURNS text
+LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'inbox_no_payload_text_6_wrapper';
+-- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
+--
+-- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
+-- and so does a rollback. It therefore never outlives its transaction, and it writes nothing.
+--
+-- Each edition has its own _inbox_guard_commit() and inbox_done(). They keep three facts, since each can be lost alone:
+--
+--     the cursor                survives RESET ALL, but ROLLBACK TO does not reopen it after inbox_done()
+--     the setting inbox.guard   is "open" until inbox_done(), and follows ROLLBACK TO
+--     that a take was called    survives both, and ends with the transaction
+
+-- Without the library, a take reads this sequence only for its lock. PostgreSQL holds the lock of a sequence function
+-- until the transaction ends, whereas ROLLBACK TO releases other locks. Citus would distribute the sequence.
+DO $$
+BEGIN
+    -- Until 0.9.0, it was unlogged. A promotion can leave such a sequence unreadable, even for ALTER and pg_dump.
+    IF (SELECT c.relpersistence = 'u' FROM pg_class c WHERE c.oid = to_regclass('@extschema@._inbox_last_take_seq'))
+    THEN
+        DROP SEQUENCE @extschema@._inbox_last_take_seq;
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        CREATE SEQUENCE IF NOT EXISTS @extschema@._inbox_last_take_seq;
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_not_done() RETURNS integer
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE invalid_transaction_termination USING
+        MESSAGE = 'cannot commit after inbox_take() without inbox_done()',
+        DETAIL = 'The message would count as processed before its handler has finished.',
+        HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
+            'Turn autocommit off, and do not commit in the handler.';
+END $$;
+
+-- Whether a take of this transaction is not done.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN current_setting('inbox.guard', true) IS NOT DISTINCT FROM 'open'
+        OR EXISTS (SELECT FROM pg_cursors c WHERE c.name = 'inbox_commit_guard');
+END $$;
+-- Turns the arguments of inbox_take(), inbox_put() and inbox_record_failure() into a delivery. The functions of
+-- protocol/ pass it on in these parameters:
+--
+--     intent        what the caller does with a message that may run: 'take', 'put' or 'fail'
+--     declared      the sequence that is named like the consumer, or NULL
+--     consumer      as in the public call
+--     context       as in the public call
+--     message       the other arguments, as a row of sequenced_message that is not stored yet
+--     payload       its bytes. NULL is a tombstone if the row says so, and otherwise means that they were omitted
+--     claim_names   the names under which the consumer may know the message. A new claim gets the first one
+--     may_replace   whether the message has a record before it is claimed, whose instance must then be locked, too
+
+-- Whether one of the two arguments differs from its default, which each edition defines.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_was_payload_passed(payload bytea, payload_text text) RETURNS boolean
+LANGUAGE sql STABLE
+RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
+    OR payload_text IS DISTINCT FROM @extschema@._inbox_no_payload_text();
+
+-- Whether a delivery or a record has a payload. A tombstone counts as one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_payload(payload bytea, is_tombstone boolean) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN payload IS NOT NULL OR is_tombstone;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_payload() RETURNS void
+LANGUAGE sql AS $$
+SELECT @extschema@._inbox_raise_invalid(
+    'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
+    'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.') $$;
+
+-- Returns the bytes that one of the two arguments has, or NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    bytes   bytea := nullif(payload, @extschema@._inbox_no_payload());
+    encoded bytea := convert_to(nullif(payload_text, @extschema@._inbox_no_payload_text()), 'UTF8');
+BEGIN
+    IF bytes <> encoded THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'payload and payload_text differ', 'A message has one payload.', 'Pass one of them.');
+    END IF;
+    RETURN coalesce(bytes, encoded);
+END $$;
+
+-- Checks the name of a consumer, and returns its sequence, or NULL. Locks the declarations.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_consumer_declaration(consumer text) RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_is_valid_key(consumer, consumer) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
+    THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+    END IF;
+    RETURN CASE WHEN @extschema@._inbox_lock_declarations() THEN @extschema@._inbox_declaration(consumer) END;
+END $$;
+
+-- Returns the type under which a message is claimed and stored. Its label only counts if it has a context, and its
+-- sequence is declared with types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_type(is_untyped boolean, consumer text, context text, label text)
+RETURNS text
+LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(label, consumer) END;
+
+-- Returns the row of a delivery. The caller still has to mark a tombstone.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
+    declared @extschema@.sequence_type, consumer text, key text, context text, label text, place bigint,
+    message_key bytea, headers jsonb)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message @extschema@.sequenced_message;
+BEGIN
+    message.message_type := @extschema@._inbox_message_type(
+        @extschema@._inbox_is_untyped(declared), consumer, context, label);
+    message.idempotence_id := key;
+    message.position := CASE WHEN context IS NOT NULL AND @extschema@._inbox_has_positions(declared) THEN place END;
+    message.message_key := message_key;
+    message.headers := headers;
+    message.label := label;
+    message.is_tombstone := false;
+    RETURN message;
+END $$;
+
+-- Returns the id under which an invalid message is stored if its own id cannot be used. A redelivery gets the same one.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_substitute_id(
+    context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    identity jsonb := jsonb_build_array(message.idempotence_id, context, message.label, message.position);
+BEGIN
+    IF coalesce(message.idempotence_id, '') = '' THEN
+        identity := identity || jsonb_build_array(
+            encode(sha256(payload), 'hex'), encode(sha256(message.message_key), 'hex'), message.headers);
+    END IF;
+    RETURN 'invalid:' || encode(sha256(convert_to(identity::text, getdatabaseencoding())), 'hex');
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_substitute_id(key text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN key IS NOT NULL AND key ^@ 'invalid:' AND length(key) = 72;
+
+-- Returns the claim names of a message under today's declaration. A stream without types knows a message by its id
+-- alone, so a delivery with a context and one without are the same message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_current_claim_names(is_untyped boolean, context text, type text)
+RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN CASE
+    WHEN is_untyped AND context IS NULL THEN ARRAY[type, @extschema@._inbox_stream_name(type)]
+    WHEN is_untyped THEN ARRAY[@extschema@._inbox_stream_name(type), type]
+    WHEN context IS NULL THEN ARRAY[type]
+    ELSE ARRAY[@extschema@._inbox_stream_name(type)]
+END;
+
+-- Returns all claim names of a message: those of today's declaration, and then those of earlier ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_names(
+    declared @extschema@.sequence_type, consumer text, key text, context text, label text)
+RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    names      text[] := @extschema@._inbox_current_claim_names(
+        is_untyped, context, @extschema@._inbox_message_type(is_untyped, consumer, context, label));
+    former     record;
+BEGIN
+    SELECT bool_or(f.for_all_types) AS was_untyped, bool_or(f.message_type = label AND label <> consumer) AS had_type
+    INTO former
+    FROM @extschema@.sequence_former_type f WHERE f.sequence_name = consumer AND f.message_type IN (consumer, label);
+    IF former.was_untyped AND NOT is_untyped THEN
+        names := names || array_remove(@extschema@._inbox_names_of(consumer), names[1]);
+    END IF;
+    -- Once another sequence has declared the type, its claims are no longer ours.
+    IF former.had_type AND @extschema@._inbox_sequence_of(label) IS NULL THEN
+        names := names || array_remove(ARRAY[@extschema@._inbox_stream_name(label)], names[1]);
+    END IF;
+    -- An invalid message with this id is stored as a plain one. It comes back after an operator has retried it.
+    IF @extschema@._inbox_is_substitute_id(key) THEN
+        names := names || array_remove(ARRAY[consumer], names[1]);
+    END IF;
+    RETURN names;
+END $$;
+-- Pausing a consumer. A pause takes no lock, so running handlers finish.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_paused(name text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name);
+END $$;
+
+-- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_pause.consumer;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    IF NOT EXISTS (SELECT FROM @extschema@.sequence_type s WHERE s.name = consumer) AND NOT EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.message_type = consumer AND num_nulls(m.sequence_instance_id) = 1)
+    THEN
+        IF NOT @extschema@._inbox_has_claims(consumer, false) THEN     -- Citus needs a statement of its own for this
+            RAISE WARNING USING
+                MESSAGE = format('consumer "%s" is not known', @extschema@._inbox_shorten(consumer)),
+                DETAIL = 'No sequence, stored message or recent claim has this consumer. It is paused anyway.',
+                HINT = 'If the name is wrong, resume it, and pause one from inbox_consumers or sequence_type.';
+        END IF;
+    END IF;
+    INSERT INTO @extschema@.inbox_paused_consumer VALUES (consumer) ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_pause IS
+    'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
+
+-- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_resume.consumer;
+    now      timestamptz := clock_timestamp();
+    since    timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    DELETE FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = consumer RETURNING least(p.paused_at, now)
+    INTO since;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE @extschema@.sequence_instance i
+    SET retain_until = (i.retain_until AT TIME ZONE 'UTC' + (now - since)) AT TIME ZONE 'UTC'
+    WHERE i.id = ANY (ARRAY(
+        SELECT o.id FROM @extschema@.sequence_instance o
+        WHERE o.name = consumer AND o.state = 'OPEN' AND o.retain_until < 'infinity'
+        ORDER BY o.context_id FOR NO KEY UPDATE));
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consumer was not paused';
+-- The first step of the general path: what is known about a delivery, and whether it is valid. It locks no instance.
+-- All functions expect the declarations to be locked. delivery.sql explains their common parameters.
+
+-- Finds the record that a consumer already has of a message.
+--
+--     has_payload   whether the delivery brings one. If so, a failure that inbox_fail() has stored without a payload
+--                   is not found, because the resend must take its place
+--     stored        the id of the record, or NULL
+--     claim_name    the name under which it was found
+--     is_dead       whether it is a dead letter
+--     yields        whether a valid delivery replaces it. That is so for a dead letter that was invalid, or was
+--                   rejected for its position or type, unless an operator has tried to run it since
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
+    consumer text, claim_names text[], key text, has_payload boolean,
+    OUT stored bigint, OUT claim_name text, OUT is_dead boolean, OUT yields boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    type        text;
+    is_stored   boolean;
+    was_refused boolean;
+BEGIN
+    FOREACH claim_name IN ARRAY claim_names LOOP
+        IF type IS DISTINCT FROM @extschema@._inbox_type_of(claim_name) THEN     -- two names can have one type
+            type := @extschema@._inbox_type_of(claim_name);
+            is_stored := @extschema@._inbox_is_stored(type, key) IS TRUE;
+        END IF;
+        CONTINUE WHEN NOT is_stored;
+        SELECT m.id, @extschema@._inbox_is_dead(m.state, m.next_attempt_at),
+            m.rejected_because <> 'instance_ended' OR m.invalid IS NOT NULL AND m.forgiven_attempts = 0
+        INTO stored, is_dead, was_refused
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key
+          AND (m.sequence_instance_id IS NOT NULL) = @extschema@._inbox_is_stream_name(claim_name)
+          AND consumer = coalesce(
+              (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id), consumer)
+          AND NOT (has_payload AND claim_name = claim_names[1] AND m.state = 'FAILED' AND m.attempts > 0
+              AND NOT @extschema@._inbox_has_payload(m.payload, m.is_tombstone));
+        EXIT WHEN FOUND;
+    END LOOP;
+    yields := (was_refused AND is_dead AND has_payload AND claim_name IN (claim_names[1], consumer)
+        AND NOT @extschema@._inbox_is_substitute_id(key)) IS TRUE;
+END $$;
+
+-- Notes in the errors of a dead letter that a resend with another payload was dropped. Locks the record if it can.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_resend(stored bigint, new_payload bytea) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    entry jsonb := @extschema@._inbox_error_entry(
+        format('a resend with a different payload was dropped (SHA-256 %s...)',
+        left(encode(sha256(coalesce(new_payload, '')), 'hex'), 8)));
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET errors = (entry || m.errors) - 10
+    WHERE m.id = (
+        SELECT o.id FROM @extschema@.sequenced_message o
+        WHERE o.id = stored AND o.payload IS DISTINCT FROM new_payload
+          AND o.errors #> '{0,error}' IS DISTINCT FROM entry #> '{0,error}'
+        FOR UPDATE SKIP LOCKED);
+END $$;
+
+-- Without a context, a message of a sequence with types is claimed by its id alone, so two types must not share an id.
+-- Binds the id of such a message to its type, and returns false if another type has it. Takes the gate and claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_id(
+    declared @extschema@.sequence_type, context text, label text, key text)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF context IS NULL AND label IS NOT NULL AND @extschema@._inbox_is_valid_key(declared.name, key)
+        AND NOT @extschema@._inbox_is_substitute_id(key) AND NOT @extschema@._inbox_is_untyped(declared)
+        AND @extschema@._inbox_sequence_of(label) = declared.name
+    THEN
+        RETURN @extschema@._inbox_bind_to_type(declared.name, label, key);
+    END IF;
+    RETURN true;
+END $$;
+
+-- Returns true if a message turns out to be a duplicate before it is claimed. Otherwise, its claim still can. Raises an
+-- error for a new message without a payload. Takes the gate, and without a payload, claims.
+--
+--     is_declared   whether its sequence has its type. True without a context
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    has_payload boolean, claim_names text[], is_declared boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    key         text := message.idempotence_id;
+    is_valid    boolean := @extschema@._inbox_is_valid_key(message.message_type, key) IS TRUE
+        AND (context IS NULL OR @extschema@._inbox_is_valid_key(message.message_type, context));
+    -- A duplicate must neither create an instance nor be refused for its type. A take with arrival ordering creates
+    -- none, so it goes on to the claim.
+    looks_first boolean := context IS NOT NULL
+        AND NOT (is_declared AND intent = 'take' AND declared.ordering = 'arrival');
+BEGIN
+    IF is_valid AND looks_first AND @extschema@._inbox_is_claimed(declared, message.message_type, key) THEN
+        RETURN true;
+    ELSIF has_payload THEN
+        RETURN false;
+    ELSIF NOT is_valid OR @extschema@._inbox_reserve_names(claim_names, key) THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
+    END IF;
+    RETURN true;
+END $$;
+
+-- Raises an error unless the type, id and context of a delivery name one message, and no other.
+--
+--     is_bound       the result of _inbox_bind_id()
+--     is_duplicate   the result of _inbox_sort_out_duplicate()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_identity(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, is_bound boolean,
+    is_duplicate boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    key   text := message.idempotence_id;
+    owner text;
+BEGIN
+    IF @extschema@._inbox_is_valid_key(message.message_type, key) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('type', message.message_type, 'id', key);
+    ELSIF NOT @extschema@._inbox_is_valid_key(message.message_type, context) THEN
+        PERFORM @extschema@._inbox_check_text('context', context, 1024);
+    ELSIF NOT is_bound THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('messages of two types have the id "%s"', @extschema@._inbox_shorten(key)),
+            'Without a context, the type is not part of the key.',
+            'Give new messages unique ids. If you add contexts instead, redelivered messages can run again.');
+    END IF;
+    IF context IS NOT NULL AND @extschema@._inbox_is_stored(message.message_type, key) THEN
+        SELECT (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id) INTO owner
+        FROM @extschema@.sequenced_message m
+        WHERE m.message_type = message.message_type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL;
+    END IF;
+    IF owner <> declared.name THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('sequence "%s" stores a message with the same type and id', @extschema@._inbox_shorten(owner)),
+            'A message type belongs to one sequence at most.',
+            'Give the newer sequence its own type names, or no types. Renaming a type forgets its ids.');
+    ELSIF is_duplicate THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+    END IF;
+END $$;
+
+-- Raises an error unless the sequence of a new message has its type, and accepts its position.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_fit(
+    declared @extschema@.sequence_type, message @extschema@.sequenced_message, is_declared boolean)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT is_declared THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', message.message_type);
+    ELSIF @extschema@._inbox_has_positions(declared) THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, message.position);
+    END IF;
+END $$;
+
+-- Screens a delivery. A wrong configuration always raises an error. An invalid message does so too, unless it is known
+-- already or the intent is 'fail'. Takes the gate.
+--
+--     finding   'new'            it can be admitted. Its claim may still show that it is a duplicate
+--               'duplicate'      it has a claim, and no record
+--               'stored'         its record decides what happens
+--               'invalid'        its type, position or size is wrong
+--               'unidentified'   the same for its id or context, so that it cannot be stored under them
+--     stored    the id of that record
+--     problem   the message of the error, for the last two findings
+CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], OUT finding text, OUT stored bigint, OUT problem text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_payload  boolean := @extschema@._inbox_has_payload(payload, message.is_tombstone);
+    is_bound     boolean := @extschema@._inbox_bind_id(declared, context, message.label, message.idempotence_id);
+    copy         record;
+    reuses_id    boolean := false;
+    is_declared  boolean;
+    is_duplicate boolean;
+    substitute   text;
+BEGIN
+    IF is_bound THEN     -- otherwise, a record with this id is of another message
+        copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
+        -- Without a payload, the caller can only mean the stored message.
+        reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
+            AND @extschema@._inbox_reuses_id(declared, context, message);
+        stored := CASE WHEN NOT reuses_id THEN copy.stored END;
+        IF stored IS NOT NULL AND NOT copy.yields THEN
+            IF copy.is_dead AND has_payload THEN
+                PERFORM @extschema@._inbox_note_resend(stored, payload);
+            END IF;
+            finding := 'stored';
+            RETURN;
+        END IF;
+    END IF;
+
+    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
+    END IF;
+    is_declared := context IS NULL OR @extschema@._inbox_check_type(consumer, message.message_type);
+    is_duplicate := reuses_id OR @extschema@._inbox_sort_out_duplicate(
+        intent, declared, context, message, has_payload, claim_names, is_declared);
+
+    BEGIN
+        finding := 'unidentified';
+        IF reuses_id THEN
+            PERFORM @extschema@._inbox_raise_reused_id(context, message);
+        END IF;
+        PERFORM @extschema@._inbox_check_identity(declared, context, message, is_bound, is_duplicate);
+        finding := 'invalid';
+        IF NOT is_duplicate AND context IS NOT NULL THEN
+            PERFORM @extschema@._inbox_check_fit(declared, message, is_declared);
+        END IF;
+        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- a take may run a larger message
+            PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
+        END IF;
+        finding := CASE WHEN is_duplicate THEN 'duplicate' ELSE 'new' END;
+    EXCEPTION
+        WHEN data_exception OR undefined_object THEN
+            -- An earlier delivery may have been kept as a dead letter, under its own id or under the substitute.
+            problem := SQLERRM;
+            substitute := @extschema@._inbox_substitute_id(context, message, payload);
+            stored := coalesce(
+                stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
+            IF stored IS NOT NULL THEN
+                finding := 'stored';
+            ELSIF @extschema@._inbox_is_claimed(NULL, consumer, substitute) THEN
+                finding := 'duplicate';
+            ELSIF intent <> 'fail' THEN
+                RAISE;
+            END IF;
+    END;
+END $$;
+-- The second step of the general path: claiming a new message, or a stored one. All functions expect the declarations
+-- to be locked. delivery.sql explains their common parameters. As in the claim store, a message without a context is
+-- claimed like that of a plain consumer, with NULL for its declaration.
+
+-- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
+-- index sees it. The probe for a stream is rolled back, so its instance need not exist.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY claim_names LOOP
+        IF NOT @extschema@._inbox_is_stream_name(name) THEN
+            PERFORM @extschema@._inbox_probe_record(name, key, NULL);
+            CONTINUE;
+        END IF;
+        BEGIN
+            PERFORM @extschema@._inbox_probe_record(@extschema@._inbox_type_of(name), key, -1);
+            RAISE foreign_key_violation;
+        EXCEPTION
+            WHEN foreign_key_violation THEN NULL;
+        END;
+    END LOOP;
+END $$;
+
+-- Takes the second look at a message that the caller has just claimed. Gives the claim back and returns false if the
+-- message is claimed under another name, or has a record that stays. The screening cannot rule that out:
+--
+--     1. A screens the message, and finds nothing.
+--     2. B records a failure of it, which stores it and deletes its claim, and commits.
+--     3. A gets the claim. Without the second look, it would run a dead letter, or a retry that is not due.
+--
+--     is_acceptable   whether the delivery is valid and not rejected. Only then does it replace a record that yields
+CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
+    declared @extschema@.sequence_type, consumer text, claim_names text[], key text, is_acceptable boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_new boolean := @extschema@._inbox_reserve_names(claim_names[2:], key);
+    copy   record;
+BEGIN
+    IF is_new THEN
+        copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, true);
+        is_new := copy.stored IS NULL OR copy.yields AND is_acceptable;
+        -- A dead letter whose context was invalid is stored as a plain message, so no later step would replace it.
+        IF is_new AND copy.yields AND copy.claim_name <> claim_names[1] THEN
+            DELETE FROM @extschema@.sequenced_message m
+            WHERE m.id = copy.stored AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at);
+            is_new := FOUND;     -- otherwise, an operator has just retried it
+        END IF;
+    END IF;
+    IF NOT is_new THEN
+        PERFORM @extschema@._inbox_forget_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key);
+    ELSIF @extschema@._inbox_keeps_snapshot() THEN
+        PERFORM @extschema@._inbox_probe_names(claim_names[2:], key);
+    END IF;
+    RETURN is_new;
+END $$;
+
+-- Takes and confirms the claim of a new message, without deciding on its order. Returns false for a duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_delivery(
+    declared @extschema@.sequence_type, instance bigint, consumer text, claim_names text[], key text,
+    is_acceptable boolean)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_insert_claim(declared, @extschema@._inbox_type_of(claim_names[1]), key, instance, 'stored')
+    THEN
+        RETURN @extschema@._inbox_confirm_claim(declared, consumer, claim_names, key, is_acceptable);
+    END IF;
+    RETURN false;
+END $$;
+
+-- Does _inbox_admit_delivery() for a message without a context. Takes the claim, and locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_plain(
+    intent text, message @extschema@.sequenced_message, payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    consumer text := message.message_type;
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(NULL, NULL, consumer, claim_names, message.idempotence_id, true) THEN
+        RETURN 'duplicate';
+    ELSIF intent = 'put' THEN
+        message.state := 'READY';
+        PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+        RETURN 'buffered';
+    ELSIF intent = 'take' THEN
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message.idempotence_id, NULL);
+    END IF;
+    RETURN 'process';
+END $$;
+
+-- A message cannot replace its failure without the lock of its context. Once it is claimed, it must not wait for that
+-- lock, whose holder may be waiting for the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE serialization_failure USING
+        MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
+END $$;
+
+-- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
+-- and the next transaction that has the lock gives it its place. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT @extschema@._inbox_claim_delivery(
+        declared, instance, declared.name, claim_names, message.idempotence_id, true)
+    THEN
+        PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+        RETURN 'duplicate';
+    ELSIF @extschema@._inbox_storing_instance(message.message_type, message.idempotence_id) IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    END IF;
+    message.sequence_instance_id := instance;
+    message.state := 'INCOMING';
+    PERFORM @extschema@._inbox_store_message(message, payload, keeps_content => false);
+    RETURN 'buffered';
+END $$;
+
+-- The rest of _inbox_admit_delivery(), once the context is locked. Takes the claim, and locks the record.
+--
+--     instance   the locked instance. For a take, NULL means that an arrival context has no line. In all other cases,
+--                _inbox_admit() then locks the instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_to_context(
+    intent text, declared @extschema@.sequence_type, instance @extschema@.sequence_instance, context text,
+    message @extschema@.sequenced_message, payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
+    ignored bigint;     -- PERFORM would be a statement for the executor
+BEGIN
+    IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
+        declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
+    THEN
+        -- A failure screens it again instead. A rejected resend is dropped for the dead letter that it already has.
+        IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
+            PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
+        END IF;
+        IF intent <> 'take' THEN     -- the line that was opened for it may be empty
+            PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
+        END IF;
+        RETURN 'duplicate';
+    ELSIF verdict.decision = 'incoming' AND (verdict.message).sequence_instance_id IS NOT NULL THEN
+        PERFORM @extschema@._inbox_raise_failed_meanwhile();
+    ELSIF verdict.decision = 'process' AND intent = 'fail' THEN
+        RETURN 'process';
+    END IF;
+    ignored := @extschema@._inbox_accept(
+        declared, verdict.instance, verdict.message, payload, verdict.decision, verdict.reason, intent = 'take');
+    RETURN CASE
+        WHEN verdict.decision = 'incoming' OR verdict.decision = 'process' AND intent = 'put' THEN 'buffered'
+        ELSE verdict.decision
+    END;
+END $$;
+
+-- Claims a new message with a context, and stores it if it has to wait or is put. Locks the instance, the claim and the
+-- record. Returns the decision:
+--
+--     'process'     a take has counted it as processed. For a failure, the caller has its claim and stores it
+--     'buffered'    it is stored, and a poll will return it
+--     'rejected'    it is stored as a dead letter
+--     'duplicate'   nothing has changed
+--
+-- A put does not wait for a running handler, unless the message has a record, and thus already a place.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_delivery(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], may_replace boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    lock     record;
+BEGIN
+    IF intent = 'put' AND NOT may_replace THEN
+        lock := @extschema@._inbox_try_lock_context(declared, context);
+        IF lock.is_busy THEN
+            RETURN @extschema@._inbox_put_incoming(
+                declared, (lock.instance).id, context, message, payload, claim_names);
+        END IF;
+        instance := @extschema@._inbox_open_line(declared, lock.instance);
+        IF @extschema@._inbox_was_cut_off(instance) THEN
+            -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
+            PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+            instance := @extschema@._inbox_lock_instance(instance.id);
+        END IF;
+    ELSIF intent <> 'take' THEN
+        instance := @extschema@._inbox_open_line(declared, @extschema@._inbox_lock_context(declared, context));
+    ELSIF declared.ordering = 'arrival' AND NOT may_replace THEN
+        instance := @extschema@._inbox_lock_line(declared, context);
+    END IF;
+    RETURN @extschema@._inbox_admit_to_context(
+        intent, declared, instance, context, message, payload, claim_names, may_replace);
+END $$;
+
+-- Admits a message that the screening has found to be new, with or without a context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_screened(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[])
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF context IS NULL THEN
+        RETURN @extschema@._inbox_admit_plain(intent, message, payload, claim_names);
+    END IF;
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, claim_names,
+        may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
+END $$;
+
+-- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
+-- else its record. The other results are those of _inbox_open_message().
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
+    stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
+    OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
+LANGUAGE plpgsql AS $$
+DECLARE
+    opened  record := @extschema@._inbox_open_message(stored, settles_all => false);
+    retries bigint[];
+    head    record;
+BEGIN
+    declared := opened.declared;
+    instance := opened.instance;
+    message := opened.message;
+    is_claimed := false;
+    IF (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS NOT TRUE
+        OR coalesce(instance.context_id, message.invalid ->> 'context') IS DISTINCT FROM context
+    THEN
+        RETURN;
+    ELSIF instance.id IS NOT NULL THEN
+        -- A due retry may be ahead of it. Only for the message itself does this wait for another transaction.
+        retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
+        IF retries = ARRAY[stored] THEN
+            PERFORM @extschema@._inbox_requeue_all(declared, retries);
+        ELSE
+            PERFORM @extschema@._inbox_try_requeue(declared, retries);
+        END IF;
+        instance := CASE retries WHEN '{}' THEN instance ELSE @extschema@._inbox_lock_instance(instance.id) END;
+        SELECT m.id, m.leased_until INTO head
+        FROM @extschema@.sequenced_message m
+        WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
+        is_claimed := head.id IS NOT DISTINCT FROM stored;
+        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
+        IF message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
+            PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
+        END IF;
+    ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
+        -- No instance has kept the record as it was:
+        --
+        --     1. A and B both read a retry that is due.
+        --     2. B gets the claim, and A waits for it.
+        --     3. B records a failure, which makes the message a dead letter and deletes the claim, and commits.
+        --     4. A gets the claim. Without this second look, it would run the dead letter.
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
+        is_claimed := (message.state = 'READY' OR message.next_attempt_at <= clock_timestamp()) IS TRUE;
+        IF NOT is_claimed THEN
+            PERFORM @extschema@._inbox_delete_claim(NULL, message.message_type, message.idempotence_id, NULL);
+        END IF;
+    END IF;
+END $$;
+-- The general path of inbox_take() and inbox_put(). It has all the rules, and decides every delivery correctly by
+-- itself. delivery.sql explains the parameters.
+
+-- Returns 'handed_out' if a take may run a stored message, and otherwise a decision of _inbox_admit_delivery(). Expects
+-- the declarations to be locked. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_general_path(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- While its consumer is paused, a take stores a new message, as a put does.
+    is_paused   boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
+    action      text := CASE WHEN is_paused THEN 'put' ELSE intent END;
+    claim_names text[] := @extschema@._inbox_claim_names(
+        declared, consumer, message.idempotence_id, context, message.label);
+    screened    record := @extschema@._inbox_screen(action, declared, consumer, context, message, payload, claim_names);
+    turn        record;
+BEGIN
+    IF screened.finding = 'new' THEN
+        RETURN @extschema@._inbox_admit_screened(action, declared, context, message, payload, claim_names);
+    ELSIF screened.finding = 'stored' AND action = 'take' THEN
+        turn := @extschema@._inbox_claim_in_turn(screened.stored, context);
+        IF turn.is_claimed
+            AND (@extschema@._inbox_hand_out(turn.declared, turn.instance, screened.stored, false)).id IS NOT NULL
+        THEN
+            RETURN 'handed_out';
+        END IF;
+    ELSIF screened.finding = 'stored' AND is_paused THEN     -- its lease must not expire during the pause
+        turn := @extschema@._inbox_open_message(screened.stored, settles_all => false);
+        PERFORM @extschema@._inbox_end_lease((turn.instance).id, screened.stored);
+    END IF;
+    RETURN 'duplicate';
+END $$;
+-- The ordinary path of inbox_take() and inbox_put(): a new, valid message, or the head of a line. It has no rules of
+-- its own. If a precondition fails, it returns 'undecided' and the general path does everything; the tests also run
+-- with _inbox_ordinary_path() doing only that.
+--
+-- extension/src/api/take.rs has the same preconditions. It needs a few more, because it cannot call the claim store.
+-- And it can take back a claim without a trace, whereas other transactions still wait for one that SQL has deleted.
+-- Once it has tried the claim, this path therefore never starts over: it goes on with the general path's admission.
+--
+-- All functions expect the declarations to be locked. delivery.sql explains their parameters.
+
+-- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
+-- The library calls this, too. Locks the instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
+    declared @extschema@.sequence_type, context text, type text, key text)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+    head     bigint;
+BEGIN
+    UPDATE @extschema@.sequence_instance i SET state = i.state     -- see _inbox_lock_instance()
+    WHERE (i.name = declared.name AND i.context_id = context) IS TRUE AND i.id = (
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.message_type = type AND m.idempotence_id = key AND (m.state = 'READY') IS TRUE LIMIT 1)
+    RETURNING i.* INTO instance;
+    -- A retry that is due may be ahead of the first READY message.
+    SELECT CASE WHEN m.message_type = type AND m.idempotence_id = key THEN m.id END INTO head
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = instance.id AND m.state = 'READY'
+      AND (SELECT true FROM @extschema@._inbox_retries r WHERE r.instance = instance.id ORDER BY r.position LIMIT 1)
+          IS NULL
+    ORDER BY m.position, coalesce(m.arrival_id, m.id) LIMIT 1;
+    RETURN (@extschema@._inbox_hand_out(declared, instance, head, false)).id IS NOT NULL;
+END $$;
+
+-- The ordinary path of a message without a context. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_plain(
+    intent text, declared @extschema@.sequence_type, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    name  text := message.message_type;
+    key   text := message.idempotence_id;
+    facts record;
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = name AND m.idempotence_id = key)
+            AS is_stored,
+        declared.name IS NOT NULL AS is_sequence,
+        EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f WHERE f.sequence_name = name) AS has_former_name
+    INTO facts;
+    IF NOT @extschema@._inbox_has_payload(payload, message.is_tombstone)
+        OR facts.is_stored
+        OR facts.is_sequence
+        OR facts.is_paused
+        OR facts.has_former_name
+    THEN
+        RETURN 'undecided';
+    ELSIF intent = 'take' THEN
+        IF NOT @extschema@._inbox_insert_claim(NULL, name, key, NULL, 'processed') THEN
+            RETURN 'duplicate';
+        ELSIF NOT @extschema@._inbox_is_stored(name, key) THEN     -- see _inbox_confirm_claim()
+            RETURN 'process';
+        END IF;
+        PERFORM @extschema@._inbox_forget_claim(NULL, name, key);
+    END IF;
+    RETURN @extschema@._inbox_admit_plain(intent, message, payload, ARRAY[name]);
+END $$;
+
+-- Takes a new message of an arrival context that has no line. Takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_arrival(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea,
+    is_untyped boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    facts record;
+BEGIN
+    IF NOT @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
+        RETURN 'duplicate';
+    END IF;
+    -- The second look: see _inbox_arrival_claim() and _inbox_confirm_claim().
+    SELECT (SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
+            WHERE l.name = declared.name AND l.context_id = context) IS TRUE AS has_line,
+        EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
+            AS is_stored
+    INTO facts;
+    IF NOT facts.has_line AND NOT facts.is_stored THEN
+        RETURN 'process';
+    END IF;
+    PERFORM @extschema@._inbox_forget_claim(declared, type, key);
+    RETURN @extschema@._inbox_admit_to_context(
+        'take', declared, NULL, context, message, payload,
+        @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
+END $$;
+
+-- Takes a new message that has the next position of a stream, and moves its instance on. Locks that, then the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_position(
+    declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
+    payload bytea, is_untyped boolean)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type  text := message.message_type;
+    key   text := message.idempotence_id;
+    place bigint := message.position;
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
+    IF @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
+        -- The second look: the transaction that had the lock may have used the position, or stored a message.
+        UPDATE @extschema@.sequence_instance i SET next_position = place + 1
+        WHERE i.id = instance AND i.next_position = place AND i.processed_ahead = '{}'
+          AND (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance LIMIT 1) IS NULL
+          AND (SELECT true FROM @extschema@.sequenced_message m
+               WHERE m.message_type = type AND m.idempotence_id = key LIMIT 1) IS NULL;
+        IF FOUND THEN
+            RETURN 'process';
+        END IF;
+        PERFORM @extschema@._inbox_forget_claim(declared, type, key);
+    END IF;
+    RETURN @extschema@._inbox_admit_to_context(
+        'take', declared, NULL, context, message, payload,
+        @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
+END $$;
+
+-- The ordinary path of a message with a context. A new one that is put, has to wait or has release conditions is only
+-- spared the screening, which would find nothing. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    type       text := message.message_type;
+    key        text := message.idempotence_id;
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    facts      record;
+BEGIN
+    SELECT coalesce(
+            (SELECT t.sequence_name = declared.name FROM @extschema@.sequence_message_type t
+             WHERE t.message_type = type),
+            is_untyped) AS is_declared,
+        EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = declared.name) AS is_paused,
+        EXISTS (SELECT FROM @extschema@.sequence_former_type f
+            WHERE f.sequence_name = declared.name AND CASE
+                WHEN f.for_all_types THEN NOT is_untyped
+                ELSE f.message_type = message.label AND f.message_type <> type
+            END) AS has_former_name,
+        (SELECT (m.position <> message.position) IS TRUE FROM @extschema@.sequenced_message m
+         WHERE m.message_type = type AND m.idempotence_id = key ORDER BY m.sequence_instance_id IS NULL LIMIT 1)
+            AS is_stored_elsewhere,     -- at another position. NULL if it has no record
+        l.id AS instance, l.next_position, l.state IS NOT DISTINCT FROM 'OPEN' AS is_open,
+        l.is_empty IS NOT FALSE AS is_empty
+    INTO facts
+    FROM (SELECT) AS one LEFT JOIN @extschema@._inbox_line l ON l.name = declared.name AND l.context_id = context;
+
+    IF NOT facts.is_declared OR facts.is_paused OR facts.is_stored_elsewhere THEN
+        RETURN 'undecided';
+    ELSIF facts.is_stored_elsewhere IS NOT NULL THEN
+        RETURN CASE
+            WHEN intent = 'take' AND @extschema@._inbox_take_head(declared, context, type, key) THEN 'handed_out'
+            ELSE 'undecided'
+        END;
+    ELSIF facts.has_former_name
+        OR NOT @extschema@._inbox_has_payload(payload, message.is_tombstone)
+        OR @extschema@._inbox_has_positions(declared) AND @extschema@._inbox_is_position(message.position) IS NOT TRUE
+    THEN
+        RETURN 'undecided';
+    END IF;
+
+    IF intent = 'take' AND declared.ordering = 'arrival' THEN
+        IF facts.is_empty AND NOT facts.is_open THEN
+            RETURN @extschema@._inbox_ordinary_arrival(declared, context, message, payload, is_untyped);
+        END IF;
+    ELSIF message.position < facts.next_position OR @extschema@._inbox_is_claimed(declared, type, key) THEN
+        -- With a position, it may be another message that has the same id.
+        RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
+    ELSIF intent = 'take' AND message.position = facts.next_position AND facts.is_empty
+        AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+    THEN
+        RETURN @extschema@._inbox_ordinary_position(declared, facts.instance, context, message, payload, is_untyped);
+    END IF;
+    RETURN @extschema@._inbox_admit_delivery(
+        intent, declared, context, message, payload, @extschema@._inbox_current_claim_names(is_untyped, context, type),
+        may_replace => false);
+END $$;
+
+-- Returns what _inbox_general_path() would return, or 'undecided'.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_path(
+    intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
+RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE
+        WHEN @extschema@._inbox_keeps_snapshot() THEN 'undecided'
+        WHEN @extschema@._inbox_is_valid_key(message.message_type, message.idempotence_id) IS NOT TRUE THEN 'undecided'
+        WHEN @extschema@._inbox_is_substitute_id(message.idempotence_id) THEN 'undecided'
+        WHEN context IS NULL THEN @extschema@._inbox_ordinary_plain(intent, declared, message, payload)
+        WHEN @extschema@._inbox_is_valid_key(declared.name, context) IS NOT TRUE THEN 'undecided'
+        ELSE @extschema@._inbox_ordinary_in_order(intent, declared, context, message, payload)
+    END;
+END $$;
+-- inbox_take() and inbox_put(). poll.sql redelivers what they store.
+
+-- Every decision of a take or put passes here, also those of a batch. Counts it as inbox_claim() and inbox_receive()
+-- do, and makes the COMMIT of a duplicate wait for the standby. Returns the decision.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_answer(
+    is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text;     -- PERFORM would be a statement for the executor
+BEGIN
+    IF decision = 'duplicate' THEN
+        ignored := @extschema@._inbox_await_standby();
+    END IF;
+    ignored := @extschema@._inbox_count(
+        CASE WHEN is_plain THEN 'consumer' ELSE 'sequence' END,
+        CASE WHEN @extschema@._inbox_is_valid_key(type, type) THEN type END,
+        CASE WHEN NOT is_plain THEN decision WHEN decision = 'duplicate' THEN 'claim_duplicate' ELSE 'claimed' END,
+        messages);
+    RETURN decision;
+END $$;
+
+-- Takes or puts one message, and returns the result of inbox_take() or inbox_put(). delivery.sql explains the
+-- parameters. Expects the declarations to be locked. Locks the instance, the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver(
+    intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    decision text := @extschema@._inbox_ordinary_path(intent, declared, context, message, payload);
+BEGIN
+    IF decision = 'undecided' THEN
+        decision := @extschema@._inbox_general_path(intent, declared, consumer, context, message, payload);
+    END IF;
+    IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
+        RETURN true;
+    END IF;
+    decision := @extschema@._inbox_answer(context IS NULL, message.message_type, decision);
+    RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
+END $$;
+
+-- inbox_take() without its defaults. The library calls this for all that it does not do itself.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
+    consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
+    headers jsonb, payload_text text)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
+BEGIN
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
+    RETURN @extschema@._inbox_guard_commit(
+        @extschema@._inbox_deliver('take', declared, consumer COLLATE "default", context, message, bytes));
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
+BEGIN
+    IF NOT @extschema@._inbox_was_payload_passed(payload, payload_text) THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
+    END IF;
+    message.is_tombstone := bytes IS NULL;
+    RETURN @extschema@._inbox_deliver('put', declared, consumer COLLATE "default", context, message, bytes);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'stores a message for workers that call inbox_poll(); false: it is a duplicate';
+-- inbox_record_failure() and inbox_postpone(): retries with backoff, and dead letters.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_check_count('max_attempts', max_attempts);
+    PERFORM @extschema@._inbox_check_text('backoff', backoff::text, 1000);
+    PERFORM @extschema@._inbox_check_delay('backoff', backoff);
+END $$;
+
+-- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter
+-- keeps messages that have failed together from being retried together. It only adds time, because a caller may need
+-- the whole backoff.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval)
+RETURNS interval
+LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
+    make_interval(secs => greatest(
+        extract(epoch FROM backoff),
+        least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
+END;
+
+-- Stores a message for a later attempt, and deletes its claim. Returns 'retry' or 'dead_letter'. Expects that claim,
+-- and the instance to be locked.
+--
+--     message         has the text of the failure as its last_error
+--     keeps_content   as in _inbox_store_message()
+--
+--     cause            uses an attempt                                         next attempt
+--     'failure'        yes                                                     after the backoff
+--     'crash'          yes, and the message stays alone                        after the backoff
+--     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
+--     'postponement'   no                                                      after the backoff, without jitter
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(
+        message.message_type, message.idempotence_id, instance.id IS NULL);
+    counts boolean := cause IN ('failure', 'crash') OR cause = 'conflict' AND coalesce(known.conflicts, 0) >= 5;
+BEGIN
+    message.attempts := coalesce(known.attempts, 0) + counts::integer;
+    message.conflicts := CASE cause WHEN 'conflict' THEN coalesce(known.conflicts, 0) + 1 ELSE 0 END;
+    message.leased_alone := cause = 'crash';
+    message.errors := CASE WHEN cause <> 'postponement' THEN @extschema@._inbox_error_entry(message.last_error) END;
+    message.next_attempt_at := clock_timestamp() + CASE
+        WHEN counts THEN @extschema@._inbox_backoff(
+            coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff)
+        WHEN cause = 'conflict' THEN least(backoff, '100 ms') * random()
+        ELSE backoff
+    END;
+    PERFORM @extschema@._inbox_forget_claim(declared, message.message_type, message.idempotence_id);
+    PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, keeps_content, known);
+    RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
+END $$;
+
+-- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in that context.
+-- Otherwise it becomes a plain message, which holds nothing back, if need be with a substitute id. The last two
+-- parameters are results of _inbox_screen(). Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, claim_names text[], finding text, problem text)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance @extschema@.sequence_instance;
+BEGIN
+    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
+    PERFORM @extschema@._inbox_check_limit(
+        'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
+        'bytes');
+    message.last_error := problem;
+    message.invalid := jsonb_build_object(
+        'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
+    IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id)
+        AND NOT @extschema@._inbox_is_valid_key(consumer, context)
+    THEN     -- only its context is wrong, and the consumer knows a message by its id alone
+        message.message_type := consumer;
+        claim_names := consumer || array_remove(claim_names, consumer);
+    ELSIF finding = 'unidentified' THEN
+        message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
+        message.message_type := consumer;
+        claim_names := ARRAY[consumer];
+    ELSIF context IS NOT NULL THEN
+        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
+        message.position := CASE WHEN @extschema@._inbox_is_position(message.position) THEN message.position END;
+    END IF;
+    declared := CASE WHEN instance.id IS NOT NULL THEN declared END;
+    IF @extschema@._inbox_claim_delivery(declared, instance.id, consumer, claim_names, message.idempotence_id, false)
+    THEN
+        RETURN @extschema@._inbox_fail_claimed(declared, instance, message, payload, false, 'failure', 1, '0');
+    END IF;
+    RETURN 'ignored';
+END $$;
+
+-- Does _inbox_fail_delivery() for a message that has a record, whose content stays.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_stored(
+    stored bigint, context text, message @extschema@.sequenced_message, payload bytea, cause text, max_attempts integer,
+    backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    turn    record := @extschema@._inbox_claim_in_turn(stored, context);
+    known   @extschema@.sequenced_message := turn.message;
+    failure @extschema@.sequenced_message := @extschema@._inbox_without_content(known);
+BEGIN
+    IF NOT turn.is_claimed THEN
+        RETURN 'ignored';
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- it stays as it is
+        PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
+        RETURN 'retry';
+    ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
+        payload := NULL;
+    ELSE     -- inbox_fail() has stored it without one
+        failure.is_tombstone := message.is_tombstone;
+    END IF;
+    failure.last_error := message.last_error;
+    RETURN @extschema@._inbox_fail_claimed(
+        turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
+END $$;
+
+-- Takes the general path of inbox_take(), with its locks, so only a message that could run now can fail. One that has
+-- to wait is stored. Returns the result of inbox_record_failure(). delivery.sql and _inbox_fail_claimed() explain the
+-- parameters. Expects the declarations to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
+    declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
+    payload bytea, cause text, max_attempts integer, backoff interval)
+RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    key         text := message.idempotence_id;
+    claim_names text[] := @extschema@._inbox_claim_names(declared, consumer, key, context, message.label);
+    screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    decision    text;
+BEGIN
+    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing
+    IF screened.finding = 'stored' THEN
+        RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
+    ELSIF screened.finding = 'new' THEN
+        decision := @extschema@._inbox_admit_screened('fail', declared, context, message, payload, claim_names);
+    END IF;
+    IF decision = 'process' AND context IS NULL THEN
+        RETURN @extschema@._inbox_fail_claimed(NULL, NULL, message, payload, false, cause, max_attempts, backoff);
+    ELSIF decision = 'process' THEN
+        RETURN @extschema@._inbox_fail_claimed(
+            declared, @extschema@._inbox_lock_context(declared, context), message, payload, false, cause, max_attempts,
+            backoff);
+    ELSIF decision = 'duplicate' AND context IS NOT NULL THEN
+        -- If a different message has just won its id, it is invalid now.
+        screened := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
+    END IF;
+    IF screened.finding IN ('invalid', 'unidentified') THEN
+        RETURN @extschema@._inbox_keep_invalid(
+            declared, consumer, context, message, payload, claim_names, screened.finding, screened.problem);
+    END IF;
+    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
+    IF @extschema@._inbox_is_guarded()
+        AND (@extschema@._inbox_stored_copy(consumer, claim_names, key, true)).stored IS NULL
+    THEN
+        PERFORM @extschema@._inbox_raise_processed_here(key);
+    END IF;
+    RETURN 'ignored';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
+BEGIN
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
+    message.last_error := error;
+    RETURN @extschema@._inbox_fail_delivery(
+        declared, consumer COLLATE "default", context, message, bytes,
+        CASE WHEN sqlstate COLLATE "default" IN ('40001', '40P01', '55P03') THEN 'conflict' ELSE 'failure' END,
+        max_attempts, backoff);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS
+    'stores a message whose transaction has failed: retry, dead_letter, or ignored if it is processed or could not '
+    'run now';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer COLLATE "default");
+    bytes    bytea := @extschema@._inbox_payload(payload, payload_text COLLATE "default");
+    message  @extschema@.sequenced_message := @extschema@._inbox_delivery(
+        declared, consumer COLLATE "default", id, context, type, position, message_key, headers);
+BEGIN
+    PERFORM @extschema@._inbox_check_text('delay', delay::text, 1000);
+    PERFORM @extschema@._inbox_check_delay('delay', delay);
+    message.is_tombstone := bytes IS NULL AND @extschema@._inbox_was_payload_passed(payload, payload_text);
+    RETURN @extschema@._inbox_fail_delivery(
+        declared, consumer COLLATE "default", context, message, bytes, 'postponement', NULL, delay);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'like inbox_record_failure(), but the message is due after exactly the delay, and uses no attempt';
+-- Batches. ordering/batch.sql takes the common cases and explains the parameters, and the functions for single messages
+-- do the rest.
+
+-- Checks that an array has one element for each id, unless it is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF cardinality(given) <> size OR array_ndims(given) > 1 OR array_lower(given, 1) <> 1 THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('%s must have one element for each id', argument),
+            format('There are %s ids, and its dimensions are %s.', size, coalesce(array_dims(given), 'empty')),
+            'Pass one-dimensional arrays of the same length.');
+    END IF;
+    RETURN true;
+END $$;
+
+-- Returns the size of a batch.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
+    ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[],
+    headers jsonb[])
+RETURNS integer
+LANGUAGE plpgsql AS $$
+DECLARE
+    size integer := cardinality(ids);
+BEGIN
+    PERFORM @extschema@._inbox_check_text('ids', size::text, 20);
+    PERFORM @extschema@._inbox_check_batch_size('ids', size);
+    PERFORM @extschema@._inbox_check_parallel('ids', ids, size);
+    PERFORM @extschema@._inbox_check_parallel('contexts', contexts, size);
+    PERFORM @extschema@._inbox_check_parallel('types', types, size);
+    PERFORM @extschema@._inbox_check_parallel('positions', positions, size);
+    PERFORM @extschema@._inbox_check_parallel('payloads', payloads, size);
+    PERFORM @extschema@._inbox_check_parallel('message_keys', message_keys, size);
+    PERFORM @extschema@._inbox_check_parallel('headers', headers, size);
+    RETURN size;
+END $$;
+
+-- Finds the valid messages of a batch. Of several with one key, only the first counts.
+--
+--     valid      their subscripts
+--     ordinary   those that a set-based step could take: small ones whose key occurs once. A plain consumer has no
+--                order to keep, so the first of several copies counts, too
+CREATE OR REPLACE FUNCTION @extschema@._inbox_valid_messages(
+    declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
+    payloads bytea[], message_keys bytea[], headers jsonb[], OUT valid integer[], OUT ordinary integer[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    positioned  boolean := @extschema@._inbox_has_positions(declared);
+    known_types text[] := ARRAY(
+        SELECT t.type FROM (SELECT DISTINCT unnest(types) OFFSET 0) AS t (type)
+        WHERE @extschema@._inbox_sequence_of(t.type) = declared.name);
+BEGIN
+    SELECT coalesce(array_agg(u.n), '{}'), coalesce(array_agg(u.n) FILTER (
+        WHERE (u.copies = 1 OR declared.name IS NULL) AND greatest(
+            0, octet_length(payloads[u.n]), octet_length(message_keys[u.n]), octet_length(headers[u.n]::text)
+        ) <= 1048576), '{}')
+    INTO valid, ordinary
+    FROM (
+        SELECT min(n), count(*) FROM generate_subscripts(keys, 1) AS n
+        GROUP BY keys[n] COLLATE "C", CASE aliases WHEN '{}' THEN types[n] END OFFSET 0) AS u (n, copies)
+    WHERE @extschema@._inbox_is_valid_key(types[u.n], keys[u.n])
+      AND NOT @extschema@._inbox_is_substitute_id(keys[u.n])
+      AND CASE
+          WHEN declared.name IS NULL THEN contexts[u.n] IS NULL
+          ELSE @extschema@._inbox_is_valid_key(declared.name, contexts[u.n]) AND types[u.n] = ANY (known_types)
+              AND (NOT positioned OR @extschema@._inbox_is_position(positions[u.n]))
+      END;
+END $$;
+
+-- Whether one of the selected messages is already stored under a different context. Such a resend can move the stored
+-- message, which affects the other messages of both contexts. The batch must then run as single calls, in the given
+-- order.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_any_changes_context(
+    types text[], keys text[], contexts text[], ns integer[])
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM unnest(ns) AS n
+        WHERE contexts[n] IS NOT NULL AND (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n]
+              AND (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id)
+                  <> contexts[n]
+            LIMIT 1));
+END $$;
+
+-- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
+-- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
+-- on. The results are subscripts.
+--
+--     valid        a result of _inbox_valid_messages()
+--     ordinary     the other one
+--     unknown      the valid messages without a claim or a record, which need an instance. Those that are left to
+--                  single calls count, too: if such a call created its instance, it would lock that out of order
+--     stored       the messages of the first kind of contexts
+--     fresh        the new messages of the second kind
+--     duplicates   its other messages
+CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
+    declared @extschema@.sequence_type, types text[], keys text[], contexts text[], valid integer[], ordinary integer[],
+    intent text, OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    takes_duplicates boolean := intent <> 'receive' AND NOT @extschema@._inbox_has_positions(declared);
+    all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
+    records          bigint[];
+    unstored         integer[];
+    claimed          boolean[];
+    i                integer;
+BEGIN
+    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
+    IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
+        SELECT FROM unnest(all_ns) AS n
+        WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
+            SELECT true FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1) IS NULL END)
+    THEN
+        stored := all_ns;
+        RETURN;
+    END IF;
+    records := ARRAY(
+        SELECT (SELECT m.id FROM @extschema@.sequenced_message m
+            WHERE m.message_type = types[n] AND m.idempotence_id = keys[n] LIMIT 1)
+        FROM unnest(all_ns) AS n);
+    unstored := array_positions(records, NULL);
+    IF cardinality(valid) < cardinality(keys) THEN
+        unstored := ARRAY(SELECT n FROM unnest(valid) AS n WHERE records[n] IS NULL);
+    END IF;
+    claimed := @extschema@._inbox_are_claimed(declared, types, keys, unstored);
+    unknown := array_positions(claimed, false);
+    IF unknown = all_ns AND cardinality(ordinary) = cardinality(keys) THEN
+        fresh := all_ns;
+        RETURN;
+    ELSIF @extschema@._inbox_any_changes_context(
+        types, keys, contexts, ARRAY(SELECT n FROM unnest(all_ns) AS n WHERE records[n] IS NOT NULL))
+    THEN
+        RETURN;
+    END IF;
+    FOR i IN SELECT unnest(all_ns) EXCEPT SELECT unnest(ordinary) LOOP
+        records[i] := NULL;
+        claimed[i] := NULL;
+    END LOOP;
+    SELECT array_agg(c.n) FILTER (WHERE c.all_stored), array_agg(c.n) FILTER (WHERE c.none_stored AND NOT claimed[c.n]),
+        array_agg(c.n) FILTER (WHERE c.none_stored AND claimed[c.n])
+    INTO stored, fresh, duplicates
+    FROM (
+        SELECT n, bool_and(records[n] IS NOT NULL) OVER w AS all_stored,
+            bool_and(claimed[n] IS NOT NULL AND (takes_duplicates OR NOT claimed[n])) OVER w AS none_stored
+        FROM unnest(all_ns) AS n
+        WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
+END $$;
+
+-- Locks the instances of a batch of a sequence. At READ COMMITTED, a take spares the contexts for which it only has
+-- duplicates, or new messages that it can store as INCOMING.
+--
+--     unknown, duplicates   as in _inbox_classify_batch()
+--     fresh                 the same. Afterwards, it lacks the messages to store as INCOMING
+--     behind                those messages
+--     instances             for each message, its locked instance
+--     lines                 for each of the messages behind, its instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(
+    declared @extschema@.sequence_type, intent text, types text[], keys text[], contexts text[], positions bigint[],
+    unknown integer[], duplicates integer[], INOUT fresh integer[], OUT behind integer[], OUT instances bigint[],
+    OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    may_spare boolean := intent = 'take' AND NOT @extschema@._inbox_keeps_snapshot();
+    split     record;
+BEGIN
+    IF intent = 'put' THEN
+        instances := @extschema@._inbox_try_lock_batch(declared, contexts, unknown);
+        RETURN;
+    ELSIF unknown <> '{}' THEN
+        lines := @extschema@._inbox_find_instances(declared.name, contexts);
+    END IF;
+    IF may_spare AND array_remove(lines, NULL) <> '{}' THEN
+        split := @extschema@._inbox_find_behind_lines(declared, lines, types, keys, positions, fresh);
+        fresh := split.ns;
+        behind := split.behind;
+    END IF;
+    instances := @extschema@._inbox_lock_batch(
+        declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
+END $$;
+
+-- Answers with one decision for the selected messages, and returns the results with false for each of them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
+    declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    i integer;
+BEGIN
+    PERFORM @extschema@._inbox_answer(declared.name IS NULL, types[n], decision, count(*))
+    FROM unnest(ns) AS n GROUP BY types[n];
+    FOREACH i IN ARRAY ns LOOP
+        results[i] := false;
+    END LOOP;
+    RETURN results;
+END $$;
+
+-- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
+--
+--     intent      'take', 'put' or 'receive'
+--     results     for each message, what the public function returns. NULL marks one that is left
+--     instances   for each message, its locked instance
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
+    declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
+    positions bigint[], labels text[], payloads bytea[], message_keys bytea[], headers jsonb[], OUT results boolean[],
+    OUT instances bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    checked record;
+    kinds   record;
+    locked  record;
+    behind  integer[];
+    plan    record;
+    i       integer;
+BEGIN
+    results := array_fill(NULL::boolean, ARRAY[cardinality(keys)]);
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN;
+    END IF;
+    checked := @extschema@._inbox_valid_messages(
+        declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
+    kinds := @extschema@._inbox_classify_batch(
+        declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
+    IF payloads IS NULL AND intent <> 'receive' THEN     -- a single call raises the error
+        kinds.fresh := NULL;
+    END IF;
+    IF declared.name IS NOT NULL THEN
+        locked := @extschema@._inbox_lock_contexts(
+            declared, intent, types, keys, contexts, positions, kinds.unknown, kinds.duplicates, kinds.fresh);
+        instances := locked.instances;
+        kinds.fresh := locked.fresh;
+        behind := locked.behind;
+    END IF;
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        RETURN;
+    END IF;
+
+    IF kinds.fresh IS NOT NULL THEN
+        plan := @extschema@._inbox_plan_batch(
+            declared, instances, types, positions, kinds.fresh, will_process => intent <> 'put',
+            may_store => intent <> 'receive', are_incoming => false);
+        IF plan.ns IS NOT NULL
+            AND @extschema@._inbox_claim_all(declared, aliases, types, keys, contexts, instances, plan.ns, plan.states)
+        THEN
+            PERFORM @extschema@._inbox_accept_batch(
+                declared, types, keys, instances, labels, payloads, message_keys, headers, plan.ns, plan.states,
+                plan.places);
+            PERFORM @extschema@._inbox_answer(declared.name IS NULL, types[p.n], CASE p.state
+                WHEN 'PROCESSED' THEN 'process' ELSE 'buffered' END, count(*))
+            FROM unnest(plan.ns, plan.states) AS p (n, state) GROUP BY types[p.n], p.state;
+            FOREACH i IN ARRAY plan.ns LOOP
+                results[i] := true;
+            END LOOP;
+            FOREACH i IN ARRAY CASE intent WHEN 'take' THEN array_positions(plan.states, 'WAITING') ELSE '{}' END LOOP
+                results[plan.ns[i]] := false;
+            END LOOP;
+        END IF;
+    END IF;
+    IF behind IS NOT NULL THEN
+        IF @extschema@._inbox_store_incoming(
+            declared, aliases, types, keys, contexts, locked.lines, positions, labels, payloads, message_keys, headers,
+            behind)
+        THEN
+            results := @extschema@._inbox_decline_all(declared, types, behind, 'buffered', results);
+            PERFORM @extschema@._inbox_settle_backing_off(declared, locked.lines, behind);
+        END IF;
+    END IF;
+    IF kinds.duplicates IS NOT NULL THEN
+        results := @extschema@._inbox_decline_all(declared, types, kinds.duplicates, 'duplicate', results);
+    END IF;
+    IF kinds.stored IS NOT NULL AND intent = 'take' THEN
+        FOREACH i IN ARRAY @extschema@._inbox_hand_out_batch(declared, instances, types, keys, positions, kinds.stored)
+        LOOP
+            results[i] := true;
+        END LOOP;
+    END IF;
+END $$;
+
+-- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts,
+-- the given order decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(
+    results boolean[], types text[], keys text[], contexts text[])
+RETURNS integer[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    rest integer[] := array_positions(results, NULL);
+BEGIN
+    IF cardinality(rest) < 2 THEN
+        RETURN rest;
+    ELSIF EXISTS (SELECT FROM unnest(rest) AS n GROUP BY keys[n] HAVING count(DISTINCT quote_nullable(contexts[n])) > 1)
+        OR @extschema@._inbox_any_changes_context(types, keys, contexts, rest)
+    THEN
+        RETURN rest;
+    END IF;
+    RETURN ARRAY(
+        SELECT n FROM unnest(rest) AS n
+        ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
+END $$;
+
+-- Locks the declarations, then the instances sorted by context, then the claims.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
+    intent text, consumer text, keys text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
+    message_keys bytea[], headers jsonb[], payload_texts text[])
+RETURNS boolean[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    size       integer := @extschema@._inbox_check_batch(
+        keys, contexts, labels, positions, payloads, message_keys, headers);
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    is_untyped boolean := @extschema@._inbox_is_untyped(declared);
+    types      text[] := ARRAY(SELECT @extschema@._inbox_message_type(is_untyped, consumer, contexts[n], labels[n])
+        FROM generate_series(1, size) AS n);
+    is_paused  boolean := intent = 'take' AND @extschema@._inbox_is_paused(consumer);
+    aliases    text[];
+    results    boolean[];
+    message    @extschema@.sequenced_message;
+    i          integer;
+BEGIN
+    IF payload_texts IS NOT NULL AND @extschema@._inbox_check_parallel('payload_texts', payload_texts, size) THEN
+        payloads := ARRAY(
+            SELECT @extschema@._inbox_payload(payloads[n], payload_texts[n]) FROM generate_series(1, size) AS n);
+    ELSIF payloads IS NULL AND intent = 'put' THEN
+        PERFORM @extschema@._inbox_raise_no_payload();
+    END IF;
+    -- Any context will do, if the consumer has contexts.
+    aliases := ARRAY(
+        SELECT DISTINCT unnest(
+            (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])
+        FROM (SELECT DISTINCT unnest(coalesce(labels, '{NULL}'))) AS l (label));
+    PERFORM @extschema@._inbox_begin_waits(intent, declared.name, types, keys, contexts);
+    results := (@extschema@._inbox_run_batch(
+        declared, CASE WHEN is_paused THEN 'put' ELSE intent END, aliases, types, keys, contexts, positions,
+        labels, payloads, message_keys, headers)).results;
+    IF is_paused THEN
+        results := array_replace(results, true, false);
+    END IF;
+    FOREACH i IN ARRAY @extschema@._inbox_rest_of_batch(results, types, keys, contexts) LOOP
+        message := @extschema@._inbox_delivery(
+            declared, consumer, keys[i], contexts[i], labels[i], positions[i], message_keys[i], headers[i]);
+        message.is_tombstone := payloads IS NOT NULL AND payloads[i] IS NULL;
+        results[i] := @extschema@._inbox_deliver(intent, declared, consumer, contexts[i], message, payloads[i]);
+    END LOOP;
+    PERFORM @extschema@._inbox_end_waits();
+    RETURN results;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
+    payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    results boolean[] := @extschema@._inbox_deliver_batch(
+        'take', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
+BEGIN
+    PERFORM @extschema@._inbox_guard_commit(true = ANY (results));
+    RETURN results;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_take_batch IS
+    'does inbox_take() for many messages; run the handlers in the same order, then call inbox_done()';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put_batch(
+    consumer text, ids text[], contexts text[] DEFAULT NULL, payloads bytea[] DEFAULT NULL, types text[] DEFAULT NULL,
+    positions bigint[] DEFAULT NULL, message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL,
+    payload_texts text[] DEFAULT NULL)
+RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    RETURN @extschema@._inbox_deliver_batch(
+        'put', consumer COLLATE "default", ids, contexts, payloads, types, positions, message_keys, headers,
+        payload_texts);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
+    'does inbox_put() for many messages; returns one value for each id, in the same order';
+-- Finds and locks the messages that a poll can return. All functions expect the declarations to be locked, and skip
+-- what another transaction has locked, so they never find a message whose handler is running.
+
+-- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
+--
+--     types          the names under which the consumer's lines are queued
+--     contexts       if not NULL, it only looks at these contexts
+--     plain_queues   the queues of _inbox_due in which it looks for plain messages
+--     line_queues    the same for messages with a context
+--     since          the due time at which the search starts. Afterwards, that of the first message, for the next
+--                    search. While a snapshot is held, the index has entries of all messages that were processed, and
+--                    a poll should pass them only once
+--     messages       the ids of their records, the oldest first
+CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
+    consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
+    INOUT since timestamptz, OUT messages bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    IF contexts IS NOT NULL THEN
+        -- The candidates of each context are its head and its first due retry.
+        messages := ARRAY(
+            SELECT d.id
+            FROM (SELECT DISTINCT unnest(contexts)) AS c (context)
+            CROSS JOIN LATERAL (
+                SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = consumer AND o.context_id = c.context
+                LIMIT 1) AS i
+            CROSS JOIN LATERAL (
+                SELECT l.head AS id FROM @extschema@._inbox_line l WHERE l.id = i.id
+                UNION ALL (
+                    SELECT r.id FROM @extschema@._inbox_retries_by_time r
+                    WHERE r.instance = i.id AND r.next_attempt_at <= now ORDER BY r.next_attempt_at LIMIT 1)) AS m
+            CROSS JOIN LATERAL (SELECT o.* FROM @extschema@._inbox_due o WHERE o.id = m.id LIMIT 1) AS d
+            WHERE (d.queue = ANY (line_queues) AND (d.queue = 'READY' OR d.due_at <= now)) IS TRUE
+            ORDER BY d.due_at, d.id LIMIT at_most);
+        RETURN;
+    END IF;
+    -- Reads the front of each queue, and merges them. A READY message only counts if it is still the head of its line.
+    SELECT coalesce(min(f.due_at), since), coalesce(array_agg(f.id), '{}') INTO since, messages
+    FROM (
+        SELECT d.id, d.due_at
+        FROM (
+            SELECT consumer, true, unnest(plain_queues)
+            UNION ALL
+            SELECT t.name, false, unnest(line_queues) FROM unnest(types) AS t (name)) AS q (name, is_plain, queue)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.due_at FROM @extschema@._inbox_due o
+            WHERE o.queued_under = q.name AND o.is_plain = q.is_plain AND o.queue = q.queue
+              AND o.due_at BETWEEN since AND CASE q.queue WHEN 'READY' THEN 'infinity' ELSE now END
+              AND (q.is_plain OR (
+                  SELECT l.name = consumer AND (o.state <> 'READY' OR l.head = o.id) FROM @extschema@._inbox_line l
+                  WHERE l.id = o.instance))
+            ORDER BY o.due_at, o.id LIMIT at_most) AS d
+        ORDER BY d.due_at, d.id LIMIT at_most) AS f;
+END $$;
+
+-- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
+-- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+--
+--     1. A finds a message that is due.
+--     2. B leases it, or records a failure with a backoff, and commits.
+--     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
+--
+--     tried           the retries that this poll has met already
+--     wants_expired   whether it looks for messages whose lease has expired, or for those without one
+--     heads           the heads and plain messages that it has locked
+--     retries         the retries of lines, for which it has only locked the instance
+--     lines           the instance of each of those
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
+    due bigint[], tried bigint[], wants_expired boolean, at_most integer,
+    OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    SELECT coalesce(array_agg(h.id) FILTER (WHERE NOT h.is_retry), '{}'), array_agg(h.id) FILTER (WHERE h.is_retry),
+        array_agg(h.instance) FILTER (WHERE h.is_retry)
+    INTO heads, retries, lines
+    FROM (
+        SELECT m.* FROM unnest(due) AS d (id)
+        CROSS JOIN LATERAL (
+            SELECT o.id, o.sequence_instance_id AS instance,
+                o.state = 'FAILED' AND o.sequence_instance_id IS NOT NULL AS is_retry
+            FROM @extschema@.sequenced_message o WHERE o.id = d.id LIMIT 1) AS m
+        WHERE CASE
+            WHEN m.is_retry AND m.id IN (SELECT unnest(tried)) THEN false
+            WHEN m.instance IS NOT NULL AND (
+                SELECT true FROM @extschema@.sequence_instance i WHERE i.id = m.instance
+                FOR NO KEY UPDATE SKIP LOCKED) IS NULL
+                THEN false
+            ELSE m.is_retry OR (
+                SELECT true FROM @extschema@.sequenced_message o
+                WHERE o.id = m.id AND (o.leased_until > now) IS NOT TRUE
+                  AND (o.leased_until IS NOT NULL OR o.leased_alone) = wants_expired
+                  AND (o.state = 'READY' OR m.instance IS NULL AND o.next_attempt_at <= now) IS TRUE
+                FOR UPDATE SKIP LOCKED)
+        END
+        LIMIT at_most) AS h;
+END $$;
+
+-- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
+-- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
+-- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
+    INOUT since timestamptz, OUT heads bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    reach         bigint := at_most;
+    requeues_left integer := greatest(at_most, 100);
+    line_queues   text[] := queues;
+    search        record;
+    locked        record;
+    requeued      bigint[];
+    tried         bigint[] := '{}';
+BEGIN
+    LOOP
+        search := @extschema@._inbox_due_messages(consumer, types, contexts, queues, line_queues, reach, since);
+        since := search.since;
+        heads := '{}';
+        EXIT WHEN search.messages = '{}';
+        locked := @extschema@._inbox_lock_due(search.messages, tried, 'LEASED' = ANY (queues), at_most);
+        heads := locked.heads;
+        IF locked.retries IS NOT NULL THEN
+            requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
+            PERFORM @extschema@._inbox_try_requeue(declared, requeued);
+            -- They have new due times, which are earlier if the clock was set back.
+            SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
+            INTO since FROM unnest(requeued) AS r (id);
+            tried := tried || locked.retries;
+            requeues_left := requeues_left - greatest(cardinality(requeued), 1);
+            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+                line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
+            END IF;
+        ELSE
+            EXIT WHEN cardinality(heads) = at_most OR cardinality(search.messages) < reach;
+            reach := reach * 4;
+        END IF;
+    END LOOP;
+END $$;
+-- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
+-- lease expires too, it has failed.
+--
+-- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
+-- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
+-- previous suspect has held them up. Thus neither side starves, however slow the handlers or long the backlog.
+--
+--     yields_since   yields_until   the suspect
+--     ------------   ------------   ---------------------------------------------------------
+--     NULL           NULL           does not yield
+--     set            NULL           will yield, because a poll has leased a suspect at that time
+--     set            set            has been yielding since a poll first came to it
+--
+-- All functions expect the declarations to be locked.
+
+-- Locks the oldest suspect, or returns none. On its way, it records up to 100 crashes.
+--
+--     since   when the oldest lease has expired
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
+    backoff interval, since timestamptz)
+RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    suspect bigint;
+    message @extschema@.sequenced_message;
+    failure @extschema@.sequenced_message;
+BEGIN
+    FOR failures IN 1 .. 100 LOOP
+        suspect := (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 1, since)).heads[1];
+        SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        IF message.leased_until IS NULL OR NOT message.leased_alone THEN
+            RETURN suspect;
+        END IF;
+        failure := @extschema@._inbox_without_content(message);
+        failure.last_error := 'the lease expired: the consumer crashed while it handled the message, or never took it';
+        PERFORM @extschema@._inbox_fail_claimed(
+            CASE WHEN message.sequence_instance_id IS NOT NULL THEN declared END,
+            @extschema@._inbox_lock_instance(message.sequence_instance_id), failure, NULL, true, 'crash', max_attempts,
+            backoff);
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Whether the other due messages go before a suspect.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_yielding(suspect bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.id = suspect AND now BETWEEN m.yields_since AND coalesce(m.yields_until, 'infinity'));
+END $$;
+
+-- Notes that a poll has returned other messages instead of a suspect. The first such poll shows for how long the
+-- previous suspect has held them up. They get as much time, up to a lease. After a fast suspect, they still get a
+-- hundredth of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be
+-- locked.
+--
+--     has_more   whether the poll was full. A short one ends the wait: under steady traffic, hardly any is empty
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_yield(suspect bigint, lease interval, has_more boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    until timestamptz;
+BEGIN
+    IF has_more THEN
+        SELECT now + least(lease, greatest(lease / 100, now - m.yields_since)) INTO until
+        FROM @extschema@.sequenced_message m WHERE m.id = suspect;
+        UPDATE @extschema@.sequenced_message m SET yields_until = until WHERE m.id = suspect AND m.yields_until IS NULL;
+    ELSE
+        UPDATE @extschema@.sequenced_message m SET yields_since = NULL, yields_until = NULL WHERE m.id = suspect;
+    END IF;
+END $$;
+
+-- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
+-- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
+--
+--     since   as in _inbox_lock_suspect()
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_suspect(
+    declared @extschema@.sequence_type, consumer text, types text[], contexts text[], suspect bigint, lease interval,
+    since timestamptz)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    until    timestamptz := now + lease;
+    suspects bigint[] := suspect
+        || (@extschema@._inbox_lock_heads(declared, consumer, types, contexts, '{LEASED}', 10, since)).heads;
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET yields_since = now, yields_until = NULL,
+        leased_until = CASE m.id WHEN suspect THEN until ELSE m.leased_until END,
+        leased_alone = m.leased_alone OR m.id = suspect
+    WHERE m.id = ANY (suspects);
+END $$;
+-- inbox_poll() redelivers stored messages like a broker. A lease only keeps other pollers away: inbox_take() alone
+-- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
+-- locked.
+
+-- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
+-- the waiting ones that are next. Expects the instances to be locked.
+--
+--     messages    the ids of their records, run after run
+--     sizes       the bytes of each
+--     are_ready   whether each is READY
+CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
+    declared @extschema@.sequence_type, heads bigint[], at_most integer,
+    OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    IF at_most = 0 THEN
+        messages := heads;
+        are_ready := array_fill(true, ARRAY[cardinality(heads)]);
+        sizes := ARRAY(
+            SELECT (SELECT @extschema@._inbox_size(m.payload, m.message_key, m.headers)
+                FROM @extschema@.sequenced_message m WHERE m.id = h)
+            FROM unnest(heads) AS h);
+        RETURN;
+    END IF;
+    SELECT array_agg(m.id), array_agg(m.size), array_agg(m.is_ready) INTO messages, sizes, are_ready
+    FROM unnest(heads) AS u (id)
+    CROSS JOIN LATERAL (
+        SELECT o.id, o.sequence_instance_id AS instance, o.position,
+            @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size
+        FROM @extschema@.sequenced_message o WHERE o.id = u.id LIMIT 1) AS h
+    CROSS JOIN LATERAL (
+        SELECT h.id, h.size, true AS is_ready
+        UNION ALL
+        -- The other READY messages, up to the first one that is leased or must be delivered alone.
+        SELECT r.id, r.size, true FROM (
+            SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
+                bool_or(o.leased_until > now OR o.leased_alone) OVER (
+                    ORDER BY o.position, coalesce(o.arrival_id, o.id) ROWS UNBOUNDED PRECEDING) AS is_blocked
+            FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
+        WHERE r.is_blocked IS NOT TRUE
+        UNION ALL
+        -- The WAITING messages. Those that follow the head without a gap have its position in the column after.
+        SELECT w.id, w.size, false FROM (
+            SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
+                o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
+            FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
+            -- The window does not order them: a plan for an arrival line, as Citus makes one, leaves it out.
+            ORDER BY o.position LIMIT at_most) AS w
+        -- The places of an arrival line may have gaps.
+        WHERE (w.after = h.position OR declared.ordering = 'arrival')
+          -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another
+          -- message is READY.
+          AND (
+            SELECT coalesce(
+                    l.next_position = h.position,
+                    NOT CASE declared.on_failure WHEN 'skip' THEN l.has_retry ELSE l.has_failed END)
+                AND (SELECT true FROM @extschema@.sequenced_message o
+                     WHERE o.sequence_instance_id = l.id AND o.state = 'READY' AND o.id <> h.id LIMIT 1) IS NULL
+            FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
+END $$;
+
+-- Leases up to this many messages with up to 16 MiB, but at least one, and no suspect. The first round takes few
+-- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
+-- one fills up with as many contexts as it takes. Locks their instances and heads.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
+    declared @extschema@.sequence_type, name text, types text[], contexts text[], at_most integer,
+    max_per_context integer, lease interval)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    longest integer := CASE WHEN declared.name IS NULL THEN 1 ELSE max_per_context END;
+    wanted  integer := least(at_most, greatest(at_most / least(longest, 20), 5));
+    leased  bigint[] := '{}';
+    room    bigint := 16777216;
+    since   timestamptz := '-infinity';
+    locked  record;
+    heads   bigint[];
+    runs    record;
+    fitting integer;
+    size    bigint;
+    until   timestamptz;
+BEGIN
+    FOR round IN 1 .. 2 LOOP
+        locked := @extschema@._inbox_lock_heads(declared, name, types, contexts, '{READY,FAILED}', wanted, since);
+        since := locked.since;
+        heads := locked.heads;
+        EXIT WHEN heads = '{}';
+        runs := @extschema@._inbox_runs(
+            declared, heads, least((at_most - cardinality(leased)) / cardinality(heads), longest) - 1);
+        fitting := 0;
+        FOREACH size IN ARRAY runs.sizes LOOP
+            room := room - size;
+            EXIT WHEN room < 0 AND cardinality(leased) + fitting > 0;
+            fitting := fitting + 1;
+        END LOOP;
+        until := clock_timestamp() + lease;
+        UPDATE @extschema@.sequenced_message m SET leased_until = until WHERE m.id = ANY (ARRAY(  -- see _inbox_run_end
+            SELECT r.id FROM unnest(runs.messages[:fitting], runs.are_ready[:fitting], runs.are_ready[2:fitting])
+                AS r (id, is_ready, next_is_ready)
+            WHERE r.is_ready OR coalesce(r.next_is_ready, true)));
+        leased := leased || runs.messages[:fitting];
+        EXIT WHEN cardinality(heads) < wanted OR cardinality(leased) = at_most OR room < 0;
+        wanted := at_most - cardinality(leased);
+    END LOOP;
+    RETURN leased;
+END $$;
+
+-- Leases one suspect, or else up to this many other messages. Locks their instances and heads.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
+    declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
+    lease interval, max_attempts integer, backoff interval)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    types   text[] := CASE WHEN declared.name IS NOT NULL THEN @extschema@._inbox_due_types(ARRAY[name]) END;
+    leased  bigint[] := '{}';
+    facts   record;
+    suspect bigint;
+BEGIN
+    SELECT EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name) AS is_paused,
+        EXISTS (SELECT FROM unnest(types) AS t (type) WHERE (
+            SELECT m.instance FROM @extschema@._inbox_incoming_by_type m WHERE m.message_type = t.type
+            ORDER BY 1 LIMIT 1
+        ) IS NOT NULL) AS has_incoming,
+        (SELECT min((
+            SELECT d.due_at FROM @extschema@._inbox_due d
+            WHERE d.queued_under = q.under AND d.is_plain = q.is_plain AND d.queue = 'LEASED' AND d.due_at <= now
+            ORDER BY 1 LIMIT 1))
+         FROM (SELECT name, true UNION ALL SELECT unnest(types), false) AS q (under, is_plain)) AS expired_since
+    INTO facts;
+    IF facts.is_paused THEN
+        RETURN leased;
+    ELSIF facts.has_incoming THEN
+        PERFORM @extschema@._inbox_settle_some(declared, types, contexts, greatest(at_most, 100));
+    END IF;
+    IF facts.expired_since IS NOT NULL THEN
+        suspect := @extschema@._inbox_lock_suspect(
+            declared, name, types, contexts, max_attempts, backoff, facts.expired_since);
+    END IF;
+    IF suspect IS NULL OR @extschema@._inbox_is_yielding(suspect) THEN
+        leased := @extschema@._inbox_lease_runs(declared, name, types, contexts, at_most, max_per_context, lease);
+    END IF;
+    IF suspect IS NOT NULL AND leased = '{}' THEN
+        PERFORM @extschema@._inbox_lease_suspect(declared, name, types, contexts, suspect, lease, facts.expired_since);
+        RETURN ARRAY[suspect];
+    ELSIF suspect IS NOT NULL THEN
+        PERFORM @extschema@._inbox_note_yield(suspect, lease, has_more => cardinality(leased) = at_most);
+    END IF;
+    RETURN leased;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_poll(
+    consumer text, max_messages integer DEFAULT 100, lease interval DEFAULT '30 seconds',
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
+    contexts text[] DEFAULT NULL, max_per_context integer DEFAULT NULL)
+RETURNS TABLE (
+    id text, context text, payload bytea, type text, "position" bigint, message_key bytea, headers jsonb,
+    payload_text text,
+    attempts integer, alone boolean, message_id bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    consumer   text COLLATE "default" := inbox_poll.consumer;
+    contexts   text[] COLLATE "default" := inbox_poll.contexts;
+    declared   @extschema@.sequence_type := @extschema@._inbox_consumer_declaration(consumer);
+    no_type    text COLLATE "default" := CASE WHEN @extschema@._inbox_is_untyped(declared) THEN consumer END;
+    positioned boolean := @extschema@._inbox_has_positions(declared);
+    leased     bigint[];
+BEGIN
+    IF (max_messages BETWEEN 1 AND 10000 AND least(max_per_context, 1) = 1
+        AND greatest(cardinality(contexts), 0) <= 10000
+        AND max_attempts >= 1 AND lease BETWEEN '0' AND '1 year' AND backoff BETWEEN '0' AND '1 year') IS NOT TRUE
+    THEN
+        PERFORM @extschema@._inbox_check_count('max_messages', max_messages);
+        PERFORM @extschema@._inbox_check_batch_size('max_messages', max_messages);
+        PERFORM @extschema@._inbox_check_count('max_per_context', coalesce(max_per_context, 1));
+        PERFORM @extschema@._inbox_check_batch_size('contexts', cardinality(contexts));
+        PERFORM @extschema@._inbox_check_text('lease', lease::text, 1000);
+        PERFORM @extschema@._inbox_check_delay('lease', lease);
+        PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    END IF;
+    leased := @extschema@._inbox_lease(
+        declared, consumer, contexts, max_messages, max_per_context, lease, max_attempts, backoff);
+    RETURN QUERY
+        SELECT m.idempotence_id, coalesce(
+                (SELECT i.context_id FROM @extschema@.sequence_instance i WHERE i.id = m.sequence_instance_id),
+                m.invalid ->> 'context'),
+            m.payload,
+            coalesce(m.label, CASE WHEN m.sequence_instance_id IS NOT NULL THEN nullif(m.message_type, no_type) END),
+            coalesce(CASE WHEN positioned THEN m.position END, (m.invalid ->> 'position')::bigint),
+            m.message_key, m.headers, @extschema@._inbox_as_text(m.payload), m.attempts, m.leased_alone, m.id
+        FROM unnest(leased) WITH ORDINALITY AS r (id, n)
+        CROSS JOIN LATERAL (SELECT o.* FROM @extschema@.sequenced_message o WHERE o.id = r.id LIMIT 1) AS m
+        ORDER BY r.n;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_poll IS
+    'leases and returns the stored messages of a consumer that are due; commit, and then pass each to inbox_take()';
+-- Claiming messages, without regard to their order.
+
+-- Only if it creates the instance does it lock the declarations and the instance.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id text) RETURNS bigint
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    sequence_name text COLLATE "default" := inbox_sequence.sequence_name;
+    context_id    text COLLATE "default" := inbox_sequence.context_id;
+    declared      @extschema@.sequence_type;
+    instance      bigint;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('sequence_name', sequence_name, 'context_id', context_id);
+    SELECT i.id INTO instance
+    FROM @extschema@.sequence_instance i
+    WHERE i.name = sequence_name AND i.context_id = context_id;
+    IF FOUND THEN
+        RETURN instance;
+    END IF;
+
+    PERFORM @extschema@._inbox_lock_declarations();
+    declared := @extschema@._inbox_declaration(sequence_name);
+    IF declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+    RETURN (@extschema@._inbox_lock_context(declared, context_id)).id;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, text) IS
+    'returns the id of the sequence instance of a context, and creates the instance if there is none';
+
+-- Claims a message for a plain consumer. Returns false for a duplicate. Takes the gate and the claim, and locks the
+-- record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_plain(consumer text, message_id text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+BEGIN
+    IF @extschema@._inbox_is_valid_key(consumer, message_id) IS NOT TRUE OR @extschema@._inbox_is_stream_name(consumer)
+    THEN
+        PERFORM @extschema@._inbox_check_consumer(consumer);
+        PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    END IF;
+    IF @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'claimed') THEN
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message_id, NULL);
+        RETURN true;
+    END IF;
+    PERFORM @extschema@._inbox_await_standby();
+    RETURN false;
+END $$;
+
+-- Claims a message that may have failed, and releases those that waited behind it. Locks of instances come before
+-- claims: if a failure is recorded while this waits for the claim, the block gives the claim back, and this begins
+-- again.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_out_of_line(
+    declared @extschema@.sequence_type, type text, key text, instance bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    old bigint;
+BEGIN
+    LOOP
+        BEGIN
+            old := (@extschema@._inbox_lock_instance(
+                (@extschema@._inbox_find_message(type, key, false)).sequence_instance_id)).id;
+            IF NOT @extschema@._inbox_insert_claim(declared, type, key, instance, 'claimed') THEN
+                RETURN false;
+            END IF;
+            EXIT WHEN old IS NOT DISTINCT FROM (@extschema@._inbox_find_message(type, key, false)).sequence_instance_id;
+            RAISE SQLSTATE 'IB001';
+        EXCEPTION
+            WHEN SQLSTATE 'IB001' THEN NULL;
+        END;
+    END LOOP;
+    PERFORM @extschema@._inbox_resolve_failure(type, key, instance);
+    PERFORM @extschema@._inbox_message_has_passed(old);
+    RETURN true;
+END $$;
+
+-- Claims a sequenced message without marking it as processed: inbox_fail() can still give the claim back. Returns false
+-- for a duplicate. Locks the declarations, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_sequenced(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    declared @extschema@.sequence_type;
+    sequence text;
+BEGIN
+    IF @extschema@._inbox_is_valid_key(message_type, idempotence_id) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    END IF;
+    SELECT i.name INTO sequence FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
+    END IF;
+    PERFORM @extschema@._inbox_lock_declarations();
+    -- The type decides where the claim lives.
+    declared := @extschema@._inbox_declaration(coalesce(@extschema@._inbox_sequence_of(message_type), sequence));
+    IF @extschema@._inbox_uses_lines(declared) THEN
+        IF @extschema@._inbox_claim_out_of_line(declared, message_type, idempotence_id, sequence_instance_id) THEN
+            RETURN true;
+        END IF;
+    ELSIF @extschema@._inbox_insert_claim(declared, message_type, idempotence_id, sequence_instance_id, 'claimed') THEN
+        PERFORM @extschema@._inbox_resolve_failure(message_type, idempotence_id, sequence_instance_id);
+        RETURN true;
+    END IF;
+    PERFORM @extschema@._inbox_await_standby();
+    RETURN false;
+END $$;
+
+-- Takes the gate and the claims, and locks their records.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+DECLARE
+    claimed text[];
+    message text;
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    IF message_ids IS NULL THEN
+        PERFORM @extschema@._inbox_check_text('message_ids', NULL, 0);
+    END IF;
+    PERFORM @extschema@._inbox_check_limit('message_ids', cardinality(message_ids), 1000000, 'elements');
+    SELECT id INTO message FROM unnest(message_ids) AS id
+    WHERE @extschema@._inbox_is_valid_key(consumer, id) IS NOT TRUE
+    LIMIT 1;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_check_text('message_id', message, 1024);
+    END IF;
+
+    claimed := @extschema@._inbox_claim_sorted(consumer, message_ids);
+    IF coalesce(cardinality(claimed), 0) < cardinality(message_ids) THEN
+        PERFORM @extschema@._inbox_await_standby();
+    END IF;
+    FOR message IN
+        SELECT new.id FROM unnest(claimed) AS new (id)
+        WHERE @extschema@._inbox_keeps_snapshot() OR EXISTS (
+            SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = consumer AND m.idempotence_id = new.id)
+    LOOP
+        PERFORM @extschema@._inbox_resolve_failure(consumer, message, NULL);
+    END LOOP;
+
+    RETURN ARRAY(
+        SELECT c.id IS NOT NULL AND row_number() OVER (PARTITION BY given.id ORDER BY given.place) = 1
+        FROM unnest(message_ids) WITH ORDINALITY AS given (id, place)
+        LEFT JOIN unnest(claimed) AS c (id) ON c.id = given.id
+        ORDER BY given.place);
+END $$;
+
+-- Locks the claim, then the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    consumer   text COLLATE "default" := inbox_release.consumer;
+    message_id text COLLATE "default" := inbox_release.message_id;
+    known      text COLLATE "default";
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    known := (@extschema@._inbox_find_message(consumer, message_id, true)).state;
+    IF known = 'SKIPPED' THEN     -- its record may have outlived its claim
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
+    END IF;
+    -- A message from inbox_put() is not processed yet, so there is nothing to repeat.
+    IF known = 'READY' OR NOT @extschema@._inbox_forget_claim(NULL, consumer, message_id) THEN
+        RETURN false;
+    -- It was put in the meantime.
+    ELSIF (@extschema@._inbox_find_message(consumer, message_id, true)).state = 'READY' THEN
+        PERFORM @extschema@._inbox_insert_claim(NULL, consumer, message_id, NULL, 'stored');
+        RETURN false;
+    END IF;
+    DELETE FROM @extschema@.sequenced_message m
+    WHERE m.message_type = consumer AND m.idempotence_id = message_id AND m.sequence_instance_id IS NULL
+      AND m.state = 'SKIPPED';
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_release(text, text) IS
+    'deletes the claim of a plain consumer, so that a replay is processed again; false: there is no such claim';
+-- Receiving the messages of declared sequences. Each edition has its own inbox_receive(), which calls _inbox_receive().
+
+-- Returns the declaration of a message type, and checks the arguments of inbox_receive(). Locks the declarations.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration_for(type text, key text, context text)
+RETURNS @extschema@.sequence_type
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type;
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    IF @extschema@._inbox_is_valid_key(type, key) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_key('message_type', type, 'idempotence_id', key);
+    END IF;
+    SELECT s.* INTO declared
+    FROM @extschema@.sequence_type s
+    WHERE s.name = (SELECT t.sequence_name FROM @extschema@.sequence_message_type t WHERE t.message_type = type);
+    -- The usual case needs one query less.
+    IF NOT FOUND OR @extschema@._inbox_keeps_snapshot() THEN
+        declared := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+    END IF;
+    IF declared.name IS NULL THEN
+        PERFORM @extschema@._inbox_raise_undeclared('message type', type);
+    ELSIF NOT @extschema@._inbox_is_valid_key(type, context) THEN
+        PERFORM @extschema@._inbox_check_text('context_id', context, 1024);
+    END IF;
+    RETURN declared;
+END $$;
+
+-- Takes the locks of _inbox_receive(), or none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive_nowait(
+    type text, key text, context text, payload bytea, message_key bytea, headers jsonb, place bigint,
+    OUT decision text, OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE plpgsql AS $$
+DECLARE
+    old_timeout text;
+    declared    @extschema@.sequence_type;
+BEGIN
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    declared := @extschema@._inbox_declaration_for(type, key, context);
+    -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+    IF declared.ordering = 'arrival' OR NOT @extschema@._inbox_is_claimed(declared, type, key) THEN
+        PERFORM FROM @extschema@.sequence_instance i
+        WHERE context IS NOT NULL AND i.id = ANY (ARRAY[
+            (SELECT o.id FROM @extschema@.sequence_instance o WHERE o.name = declared.name AND o.context_id = context
+               AND (declared.ordering <> 'arrival' OR o.state = 'OPEN')),
+            (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+             WHERE m.message_type = type AND m.idempotence_id = key AND m.sequence_instance_id IS NOT NULL)])
+        FOR NO KEY UPDATE NOWAIT;
+    END IF;
+    SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+    FROM @extschema@.inbox_receive(type, key, context, payload, message_key, headers, place) AS r;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+EXCEPTION
+    WHEN lock_not_available THEN
+        decision := @extschema@._inbox_count('sequence', type, 'in_flight');
+        released := false;
+END $$;
+
+-- Locks the declarations and the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_receive(
+    message_type text, idempotence_id text, context_id text, payload bytea, message_key bytea, headers jsonb,
+    "position" bigint, wait boolean, OUT decision text, OUT reason text, OUT sequence_instance_id bigint,
+    OUT message_id bigint, OUT released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+DECLARE
+    message_type   text COLLATE "default" := _inbox_receive.message_type;
+    idempotence_id text COLLATE "default" := _inbox_receive.idempotence_id;
+    context_id     text COLLATE "default" := _inbox_receive.context_id;
+    message        @extschema@.sequenced_message := @extschema@._inbox_new_message(
+        message_type, idempotence_id, position, message_key, headers);
+    declared       @extschema@.sequence_type;
+    verdict        record;
+BEGIN
+    IF wait IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_text('wait', wait::text, 5);
+        SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+        FROM @extschema@._inbox_receive_nowait(
+            message_type, idempotence_id, context_id, payload, message_key, headers, position) AS r;
+        RETURN;
+    END IF;
+    declared := @extschema@._inbox_declaration_for(message_type, idempotence_id, context_id);
+    IF context_id IS NULL THEN
+        decision := @extschema@._inbox_count('sequence', message_type, 'direct');
+        released := false;
+        RETURN;
+    END IF;
+
+    IF NOT @extschema@._inbox_has_positions(declared) THEN
+        message.position := NULL;
+    ELSIF @extschema@._inbox_is_position(position) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_check_position(declared.name, position);
+    END IF;
+    IF declared.ordering <> 'arrival' AND @extschema@._inbox_is_claimed(declared, message_type, idempotence_id) THEN
+        decision := 'duplicate';     -- it needs no lock
+    ELSE
+        verdict := @extschema@._inbox_admit(declared, NULL, context_id, message, true, may_replace => true);
+        message := verdict.message;
+        -- This level knows no pause. In an instance that has ended, its messages never wait, not even for a READY one.
+        IF verdict.decision = 'buffered' AND @extschema@._inbox_was_cut_off(verdict.instance) THEN
+            verdict.decision := 'rejected';
+            message.rejected_because := 'instance_ended';
+            verdict.reason := @extschema@._inbox_ended_reason(verdict.reason);
+        END IF;
+        decision := replace(verdict.decision, 'incoming', 'buffered');
+    END IF;
+    IF decision = 'duplicate' THEN
+        PERFORM @extschema@._inbox_await_standby();
+        SELECT d.* INTO sequence_instance_id, message_id, reason, released
+        FROM @extschema@._inbox_describe_duplicate(declared, context_id, message) AS d;
+    ELSE
+        message_id := @extschema@._inbox_accept(
+            declared, verdict.instance, message, payload, verdict.decision, verdict.reason, will_process => true);
+        reason := verdict.reason;
+        sequence_instance_id := (verdict.instance).id;
+        released := sequence_instance_id IS NOT NULL AND @extschema@._inbox_stores(sequence_instance_id, 'READY');
+    END IF;
+    decision := @extschema@._inbox_count('sequence', message_type, decision);
+END $$;
+
+-- Locks the declarations, then the instances sorted by context, then the claims.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive_batch(
+    message_types text[], idempotence_ids text[], context_ids text[], payloads bytea[] DEFAULT NULL,
+    message_keys bytea[] DEFAULT NULL, headers jsonb[] DEFAULT NULL, positions bigint[] DEFAULT NULL)
+RETURNS TABLE (decision text, reason text, sequence_instance_id bigint, message_id bigint, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_bitmapscan TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    message_types   text[] COLLATE "default" := inbox_receive_batch.message_types;
+    idempotence_ids text[] COLLATE "default" := inbox_receive_batch.idempotence_ids;
+    context_ids     text[] COLLATE "default" := inbox_receive_batch.context_ids;
+    size            integer := @extschema@._inbox_check_batch(
+        idempotence_ids, context_ids, message_types, positions, payloads, message_keys, headers);
+    results         boolean[] := array_fill(NULL::boolean, ARRAY[size]);
+    instances       bigint[];
+    sequences       text[] COLLATE "default";
+    rest            integer[];
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    sequences := ARRAY(SELECT DISTINCT @extschema@._inbox_sequence_of(t.type)
+        FROM (SELECT DISTINCT unnest(message_types)) AS t (type));
+    IF cardinality(sequences) = 1 AND sequences[1] IS NOT NULL THEN
+        PERFORM @extschema@._inbox_begin_waits('receive', sequences[1], message_types, idempotence_ids, context_ids);
+        SELECT b.results, b.instances INTO results, instances
+        FROM @extschema@._inbox_run_batch(
+            @extschema@._inbox_declaration(sequences[1]), 'receive', '{}', message_types, idempotence_ids, context_ids,
+            positions, NULL, NULL, NULL, NULL) AS b;
+        PERFORM @extschema@._inbox_end_waits();
+    END IF;
+    rest := @extschema@._inbox_rest_of_batch(results, message_types, idempotence_ids, context_ids);
+    RETURN QUERY
+        SELECT a.decision, a.reason, a.sequence_instance_id, a.message_id, a.released
+        FROM (
+            SELECT n, r.* FROM unnest(rest) AS n CROSS JOIN LATERAL @extschema@.inbox_receive(
+                message_types[n], idempotence_ids[n], context_ids[n], payloads[n], message_keys[n], headers[n],
+                positions[n]) AS r
+            UNION ALL
+            SELECT n, 'process', NULL, instances[n], NULL, false FROM unnest(array_positions(results, true)) AS n) AS a
+        ORDER BY a.n;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_receive_batch IS
+    'does inbox_receive() for many messages; returns one row for each id, in the same order';
+-- Handing out stored messages, one for each transaction.
+
+-- Decides on the first INCOMING messages and the due retries of an instance. Expects it to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequence_instance
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_stores(instance.id, 'INCOMING') THEN
+        instance := @extschema@._inbox_settle(declared, instance, @extschema@._inbox_first_incoming(instance.id, 100));
+    END IF;
+    IF @extschema@._inbox_stores(instance.id, 'FAILED') THEN
+        PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
+        instance := @extschema@._inbox_lock_instance(instance.id);
+    END IF;
+    RETURN instance;
+END $$;
+
+-- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
+    first    bigint;
+BEGIN
+    instance := @extschema@._inbox_catch_up(declared, instance);
+    SELECT l.head INTO first FROM @extschema@._inbox_line l WHERE l.id = instance.id;
+    RETURN @extschema@._inbox_hand_out(declared, instance, first, true);
+END $$;
+
+-- Hands out a plain consumer's message that is due. Returns NULL if another transaction has it. Locks the record and
+-- takes the claim, under the caller's lock timeout.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_plain(stored bigint) RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    now     timestamptz := clock_timestamp();
+    message @extschema@.sequenced_message;
+BEGIN
+    -- Another transaction may have dead-lettered or postponed the message since the caller found it.
+    SELECT m.* INTO message
+    FROM @extschema@.sequenced_message m
+    WHERE m.id = stored AND (m.state = 'READY' OR m.next_attempt_at <= now) IS TRUE
+    FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND OR NOT @extschema@._inbox_claim_stored(NULL, message) THEN
+        RETURN NULL;
+    END IF;
+    RETURN @extschema@._inbox_hand_out(NULL, NULL, message.id, true);
+END $$;
+
+-- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction.
+-- If there is nothing to hand out, the block is rolled back, so that no lock remains while the message of another
+-- instance is processed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint)
+RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    message     @extschema@.sequenced_message;
+    old_timeout text;
+BEGIN
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    IF instance IS NULL THEN
+        message := @extschema@._inbox_hand_out_plain(stored);
+    ELSE
+        PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE NOWAIT;
+        message := @extschema@._inbox_hand_out_first(@extschema@._inbox_lock_instance(instance));
+    END IF;
+    IF message.id IS NULL THEN
+        RAISE lock_not_available;
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN message;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN NULL;
+END $$;
+
+-- Hands out a message of any instance or plain consumer. Locks its instance, its claim and its record, and skips locked
+-- ones.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
+LANGUAGE plpgsql AS $$
+DECLARE
+    now       timestamptz := clock_timestamp();
+    types     text[] := @extschema@._inbox_due_types(consumers);
+    candidate record;
+    seen      bigint[] := '{}';
+    undecided bigint[] := '{}';
+    instance  @extschema@.sequence_instance;
+    message   @extschema@.sequenced_message;
+BEGIN
+    IF consumers IS NULL THEN
+        types := ARRAY(
+            WITH RECURSIVE type (name) AS (
+                (SELECT m.queued_under FROM @extschema@._inbox_due m ORDER BY 1 LIMIT 1)
+                UNION ALL
+                SELECT (SELECT m.queued_under FROM @extschema@._inbox_due m WHERE m.queued_under > t.name
+                    ORDER BY 1 LIMIT 1)
+                FROM type t WHERE t.name IS NOT NULL)
+            SELECT t.name FROM type t);
+    END IF;
+    -- The queue with the oldest message comes first, and retries last. A lease only keeps polls away.
+    FOR candidate IN
+        SELECT m.id, m.instance, m.state
+        FROM (
+            SELECT name, p.is_plain, q.queue, (
+                SELECT m.due_at FROM @extschema@._inbox_due m
+                WHERE m.queued_under = name AND m.is_plain = p.is_plain AND m.queue = q.queue
+                ORDER BY 1 LIMIT 1) AS due
+            FROM unnest(types) AS name CROSS JOIN unnest('{true,false}'::boolean[]) AS p (is_plain)
+            CROSS JOIN unnest('{READY,INCOMING,LEASED,FAILED}'::text[]) AS q (queue)
+            WHERE NOT p.is_plain OR consumers IS NULL OR name = ANY (consumers)
+            ORDER BY q.queue = 'FAILED', due) AS t
+        CROSS JOIN LATERAL (
+            SELECT m.id, m.instance, m.state FROM @extschema@._inbox_due m
+            WHERE t.due IS NOT NULL AND m.queued_under = t.name AND m.is_plain = t.is_plain AND m.queue = t.queue
+              AND m.due_at <= CASE t.queue WHEN 'FAILED' THEN now ELSE 'infinity' END
+              AND (m.state <> 'FAILED' OR m.next_attempt_at <= now)
+            ORDER BY m.due_at, m.id
+            OFFSET 0) AS m      -- a join would lose the order
+        WHERE consumers IS NULL OR t.is_plain
+            OR (SELECT i.name FROM @extschema@.sequence_instance i WHERE i.id = m.instance) = ANY (consumers)
+    LOOP
+        CONTINUE WHEN candidate.instance = ANY (seen);
+        message := @extschema@._inbox_try_hand_out(candidate.instance, candidate.id);
+        IF message.id IS NOT NULL THEN
+            RETURN message;
+        ELSIF candidate.state <> 'READY' THEN
+            undecided := undecided || candidate.instance;
+        END IF;
+        seen := seen || candidate.instance;
+    END LOOP;
+
+    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead
+    -- letters.
+    FOR instance IN
+        SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (undecided) FOR NO KEY UPDATE SKIP LOCKED
+    LOOP
+        PERFORM @extschema@._inbox_catch_up(
+            @extschema@._inbox_declaration(instance.name), @extschema@._inbox_lock_instance(instance.id));
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Without sorting, it reads due messages through an index and stops at the first one. Locks the instance, then the
+-- claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_next(instance bigint DEFAULT NULL, consumers text[] DEFAULT NULL)
+RETURNS TABLE (
+    message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,
+    idempotence_id text, "position" bigint, attempts integer, payload bytea, message_key bytea, headers jsonb,
+    buffered_at timestamptz, released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_sort TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_column
+DECLARE
+    consumers text[] COLLATE "default" := inbox_next.consumers;
+    locked    @extschema@.sequence_instance;
+    message   @extschema@.sequenced_message;
+BEGIN
+    PERFORM @extschema@._inbox_check_limit('consumers', cardinality(consumers), 1000, 'names');
+    IF instance IS NULL THEN
+        message := @extschema@._inbox_sweep(consumers);
+        SELECT i.* INTO locked FROM @extschema@.sequence_instance i WHERE i.id = message.sequence_instance_id;
+    ELSIF @extschema@._inbox_stores(instance, 'READY') OR @extschema@._inbox_stores(instance, 'FAILED')
+        OR @extschema@._inbox_stores(instance, 'INCOMING')
+    THEN
+        locked := @extschema@._inbox_lock_instance(instance);
+        IF NOT locked.name = ANY (consumers) THEN
+            RETURN;
+        END IF;
+        message := @extschema@._inbox_hand_out_first(locked);
+    END IF;
+
+    IF message.id IS NOT NULL THEN
+        -- Tells inbox_fail_message() until the transaction ends, or goes back to an earlier savepoint.
+        PERFORM set_config(
+            'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
+        RETURN QUERY SELECT
+            message.id, locked.id, locked.name, locked.context_id, message.message_type, message.idempotence_id,
+            message.position, message.attempts, message.payload, message.message_key, message.headers,
+            message.created_at, @extschema@._inbox_stores(locked.id, 'READY');
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_next IS
+    'hands out the next stored message that can be processed now, and marks it as processed in this transaction';
+-- Recording failures, for callers who count the attempts themselves.
+
+-- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
+-- stores a plain message, for which no successor waits.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(@extschema@._inbox_sequence_of(type));
+BEGIN
+    IF declared.ordering IS NOT DISTINCT FROM 'arrival' AND NOT @extschema@._inbox_is_claimed(NULL, type, key) THEN
+        RAISE WARNING USING
+            MESSAGE = format('message "%s" is stored without a context', @extschema@._inbox_shorten(key)),
+            DETAIL = format('No message of sequence "%s" waits for it.', @extschema@._inbox_shorten(declared.name)),
+            HINT = format('If it has a context, roll back, and pass inbox_sequence(%L, context_id). '
+                'Without the rollback, a second call would store it twice.',
+                @extschema@._inbox_shorten(declared.name));
+    END IF;
+END $$;
+
+-- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
+-- is already processed or skipped, or if another instance has accepted it since. Expects the instance to be locked, and
+-- takes the claim.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
+    payload bytea, error text, retry_after interval)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type   text := message.message_type;
+    key    text := message.idempotence_id;
+    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
+    is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
+    known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
+    claim  record;
+BEGIN
+    claim := @extschema@._inbox_delete_claim(declared, type, key, instance.id,
+        is_new OR known.state <> 'SKIPPED' AND known.sequence_instance_id = instance.id);
+    IF claim.is_deleted THEN
+        message.attempts := coalesce(known.attempts, claim.failures, 0) + 1;
+        message.last_error := error;
+        message.errors := @extschema@._inbox_error_entry(error);
+        message.next_attempt_at := clock_timestamp() + retry_after;
+        PERFORM @extschema@._inbox_write_failure(declared, instance, message, payload, true, known);
+    ELSIF known.id IS NULL AND @extschema@._inbox_is_own_claim(declared, type, key, instance.id) THEN
+        PERFORM @extschema@._inbox_raise_processed_here(key);
+    END IF;
+    RETURN claim.is_deleted;
+END $$;
+
+-- Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    message_type   text COLLATE "default" := inbox_fail.message_type;
+    idempotence_id text COLLATE "default" := inbox_fail.idempotence_id;
+    error          text COLLATE "default" := inbox_fail.error;
+    declared       @extschema@.sequence_type;
+    instance       @extschema@.sequence_instance;
+BEGIN
+    PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
+    PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    PERFORM @extschema@._inbox_check_content(payload, message_key, headers);
+    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
+    IF sequence_instance_id IS NULL THEN
+        PERFORM @extschema@._inbox_check_consumer(message_type);
+        PERFORM @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
+        -- A message from inbox_put() belongs to whoever has locked its record.
+        IF (@extschema@._inbox_find_message(message_type, idempotence_id, true)).state = 'READY' THEN
+            PERFORM FROM @extschema@.sequenced_message m
+            WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id
+              AND m.sequence_instance_id IS NULL FOR UPDATE;
+            IF NOT FOUND THEN
+                RETURN false;
+            END IF;
+        END IF;
+    ELSE
+        PERFORM @extschema@._inbox_lock_declarations();
+        SELECT i.* INTO instance FROM @extschema@.sequence_instance i WHERE i.id = sequence_instance_id;
+        declared := @extschema@._inbox_declaration(instance.name);
+        PERFORM @extschema@._inbox_check_type(declared.name, message_type);
+        IF @extschema@._inbox_uses_lines(declared) THEN
+            PERFORM @extschema@._inbox_lock_old_instance(declared, instance.context_id, message_type, idempotence_id);
+        END IF;
+        instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_given_instance(sequence_instance_id));
+    END IF;
+    RETURN @extschema@._inbox_fail(
+        declared, instance,
+        @extschema@._inbox_new_message(message_type, idempotence_id, position, message_key, headers), payload, error,
+        retry_after);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
+
+-- Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
+    message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    opened  record := @extschema@._inbox_open_message(message_id);
+    message @extschema@.sequenced_message := opened.message;
+BEGIN
+    PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
+    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
+    IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ','))
+    THEN
+        PERFORM @extschema@._inbox_raise_processed_here(message_id::text);
+    END IF;
+    -- Another transaction may have claimed a failed message since.
+    RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
+        AND @extschema@._inbox_fail(
+            opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL,
+            error COLLATE "default", retry_after);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_fail_message IS
+    'does the same for a message that the inbox stores; false: it is processed or skipped';
+-- Attempt counting and backoff for consumers of inbox_claim(), inbox_receive() and inbox_next(). For them a resend
+-- wins, so a message can fail before it is due, which inbox_record_failure() would ignore.
+
+-- Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
+    consumer text, id text, context text, payload bytea, error text,
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds',
+    OUT result text, OUT sequence_instance_id bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    consumer text COLLATE "default" := inbox_fail_attempt.consumer;
+    id       text COLLATE "default" := inbox_fail_attempt.id;
+    context  text COLLATE "default" := inbox_fail_attempt.context;
+    error    text COLLATE "default" := inbox_fail_attempt.error;
+    type     text COLLATE "default" := inbox_fail_attempt.type;
+    name     text COLLATE "default" := CASE WHEN context IS NULL THEN consumer ELSE coalesce(type, consumer) END;
+    known    @extschema@.sequenced_message := @extschema@._inbox_find_message(name, id, context IS NULL);
+    delay    interval;
+BEGIN
+    PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
+    result := 'ignored';
+    IF context IS NOT NULL THEN
+        -- The instance may have been rolled back with the message that created it.
+        sequence_instance_id := @extschema@.inbox_sequence(consumer, context);
+    ELSE
+        -- inbox_fail() cannot see whether the owner of a plain claim has succeeded. The message is unprocessed if
+        -- inbox_put() has stored it and it is still there, or if this transaction can claim it.
+        PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND (m.state = 'READY') IS TRUE FOR UPDATE;
+        IF NOT FOUND AND NOT @extschema@.inbox_claim(consumer, id) THEN
+            RETURN;
+        END IF;
+    END IF;
+
+    delay := @extschema@._inbox_backoff(coalesce(known.attempts - known.forgiven_attempts, 0), max_attempts, backoff);
+    IF @extschema@.inbox_fail(name, id, sequence_instance_id, error, delay, payload, message_key, headers, position)
+    THEN
+        result := CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
+        -- A plain claim deletes the record and remembers only its attempts. And for inbox_fail(), NULL means that the
+        -- payload is left out.
+        UPDATE @extschema@.sequenced_message m
+        SET forgiven_attempts = greatest(m.forgiven_attempts, known.forgiven_attempts), is_tombstone = m.payload IS NULL
+        WHERE m.message_type = name AND m.idempotence_id = id AND (m.sequence_instance_id IS NULL) = (context IS NULL)
+          AND (m.forgiven_attempts < known.forgiven_attempts OR m.payload IS NULL);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_fail_attempt IS
+    'inbox_fail() with the attempt budget and backoff of inbox_record_failure(); the result is retry, dead_letter or '
+    'ignored';
+-- Functions for operators. They return false if the message or instance is no longer in a state that allows the change.
+-- Access: operator.
+
+-- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the
+-- start. Expects the instance to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET forgiven_attempts = m.attempts, conflicts = 0 WHERE m.id = message.id;
+    PERFORM @extschema@._inbox_end_lease(message.sequence_instance_id, message.id);
+END $$;
+
+-- Makes a failed message without an instance due. Locks the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_retry_plain(message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    now timestamptz := clock_timestamp();
+BEGIN
+    UPDATE @extschema@.sequenced_message m SET next_attempt_at = now, state_changed_at = now
+    WHERE m.id = message.id AND (m.state = 'FAILED') IS TRUE;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_start_over(message);
+    RETURN true;
+END $$;
+
+-- Whether a dead letter has a substitute id although its own id, type, context and position are usable. That only
+-- happens if another message has its id.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_reused_id(message @extschema@.sequenced_message) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    type text := @extschema@._inbox_message_type(
+        @extschema@._inbox_is_untyped(@extschema@._inbox_declaration(message.message_type)), message.message_type,
+        message.invalid ->> 'context', message.label);
+BEGIN
+    RETURN (@extschema@._inbox_is_dead(message.state, message.next_attempt_at)
+        AND message.idempotence_id <> message.invalid ->> 'id'
+        AND @extschema@._inbox_is_valid_key(type, message.invalid ->> 'id')
+        AND @extschema@._inbox_is_valid_key(type, message.invalid ->> 'context')
+        AND @extschema@._inbox_is_position((message.invalid ->> 'position')::bigint)) IS TRUE;
+END $$;
+
+-- An error would also undo the other retries of a statement.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_reused_id(message @extschema@.sequenced_message) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE WARNING USING
+        MESSAGE = format('message %s is not retried, because another message has its id "%s"',
+            message.id, @extschema@._inbox_shorten(message.invalid ->> 'id')),
+        DETAIL = format('It could repeat that message, and would not fill position %s of context "%s".',
+            message.invalid ->> 'position', @extschema@._inbox_shorten(message.invalid ->> 'context')),
+        HINT = format('Have the producer send it with a new id, and call inbox_skip(%s). '
+            'If it only repeats the other message, skip it, and call inbox_skip_gap() for its context '
+            'once a later message waits.', message.id);
+END $$;
+
+-- Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    opened  record := @extschema@._inbox_open_message(message_id);
+    message @extschema@.sequenced_message := opened.message;
+BEGIN
+    IF message.state IS DISTINCT FROM 'FAILED' THEN
+        RETURN false;
+    ELSIF message.invalid IS NOT NULL AND @extschema@._inbox_has_reused_id(message) THEN
+        PERFORM @extschema@._inbox_warn_of_reused_id(message);
+        RETURN false;
+    ELSIF message.sequence_instance_id IS NULL THEN
+        RETURN @extschema@._inbox_retry_plain(message);
+    ELSIF @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS DISTINCT FROM 'requeued' THEN
+        RETURN false;
+    END IF;
+    PERFORM @extschema@._inbox_start_over(message);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_retry IS
+    'changes a FAILED message to READY, or to WAITING if a predecessor is missing; a plain consumer''s message is due '
+    'at once';
+
+-- Expects the instance to be locked, and takes the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_force(
+    declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF message.state NOT IN ('WAITING', 'FAILED') OR NOT @extschema@._inbox_claim_stored(declared, message) THEN
+        RETURN false;
+    ELSIF message.rejected AND NOT @extschema@._inbox_place_is_free(declared, instance, message) THEN
+        UPDATE @extschema@.sequenced_message m SET position = NULL WHERE m.id = message.id;
+    END IF;
+    PERFORM @extschema@._inbox_start_over(message);
+    PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id], false);
+    RETURN true;
+END $$;
+
+-- Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_force(message_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    opened record := @extschema@._inbox_open_message(message_id);
+BEGIN
+    IF (opened.message).sequence_instance_id IS NULL THEN
+        RETURN @extschema@._inbox_retry_plain(opened.message);
+    END IF;
+    RETURN @extschema@._inbox_force(opened.declared, opened.instance, opened.message);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_force IS
+    'changes a WAITING or FAILED message to READY, even if a predecessor is missing';
+
+-- Locks the instance, then the claim and the record.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_skip(message_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    now      timestamptz := clock_timestamp();
+    opened   record := @extschema@._inbox_open_message(message_id);
+    message  @extschema@.sequenced_message := opened.message;
+    releases boolean := @extschema@._inbox_skip_may_release(
+        opened.declared, message.sequence_instance_id, message.message_type);
+BEGIN
+    IF message.id IS NULL OR NOT @extschema@._inbox_claim_stored(opened.declared, message) THEN
+        RETURN false;
+    END IF;
+
+    -- A message that stays rejected does not finish its position.
+    message.rejected := message.rejected AND (
+        message.rejected_because IS NOT DISTINCT FROM 'position_taken'
+            OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
+    PERFORM @extschema@._inbox_mark_processed(
+        opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
+    PERFORM @extschema@._inbox_mark_skipped(
+        message.message_type, message.idempotence_id, message.sequence_instance_id IS NULL);
+    -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
+    IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
+        UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
+        WHERE m.leased_until IS NULL AND m.id = (
+            SELECT o.id FROM @extschema@.sequenced_message o
+            WHERE o.sequence_instance_id = message.sequence_instance_id AND o.state = 'WAITING'
+              AND o.position < message.position
+            ORDER BY o.position DESC LIMIT 1);
+    END IF;
+    UPDATE @extschema@.sequenced_message m SET
+        state = 'SKIPPED', rejected = message.rejected, next_attempt_at = NULL, state_changed_at = now,
+        payload = NULL, message_key = NULL, headers = NULL, invalid = NULL, leased_until = NULL, leased_alone = false
+    WHERE m.id = message_id;
+    PERFORM @extschema@._inbox_release_successors(opened.declared, opened.instance, NULL, releases);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_skip IS
+    'ends a message without processing it; its successors treat it as processed';
+
+-- Locks the instance.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_skip_gap(sequence_instance_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
+    next     bigint;
+BEGIN
+    instance := @extschema@._inbox_settle(declared, instance);
+    next := @extschema@._inbox_end_of_gap(declared, instance);
+    IF next > instance.next_position THEN
+        instance.next_position := next;
+        PERFORM @extschema@._inbox_release_successors(declared, instance);
+        RETURN true;
+    END IF;
+    RETURN false;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_skip_gap IS
+    'position ordering: skips the missing positions before the next stored message; false: none is missing';
+
+-- Locks the instance, then the claims and the records.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_force_all(sequence_instance_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
+    message  @extschema@.sequenced_message;
+    forced   boolean := false;
+BEGIN
+    instance := @extschema@._inbox_settle(declared, instance);
+    FOR message IN
+        SELECT m.* FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance.id AND m.state IN ('WAITING', 'FAILED') AND NOT m.rejected
+        ORDER BY m.position, coalesce(m.arrival_id, m.id)
+    LOOP
+        forced := @extschema@._inbox_force(declared, instance, message) OR forced;
+    END LOOP;
+    RETURN forced;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_force_all IS
+    'calls inbox_force() for all waiting and failed messages of an instance, except rejected ones';
+
+-- Locks the instance, then the claims and the records.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_close(sequence_instance_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    instance @extschema@.sequence_instance := @extschema@._inbox_lock_given_instance(sequence_instance_id);
+    declared @extschema@.sequence_type := @extschema@._inbox_declaration(instance.name);
+BEGIN
+    IF (@extschema@._inbox_settle(declared, instance)).state = 'OPEN' THEN
+        PERFORM @extschema@._inbox_end_instance(
+            declared, instance.id, 'CLOSED', true, 'an operator closed the sequence instance');
+        RETURN true;
+    END IF;
+    RETURN false;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_close IS 'closes an open instance; its waiting messages become dead letters';
+-- Reads and checks the argument "messages" of a declaration.
+-- Access: operator.
+
+-- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is
+-- complete are options.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_flags() RETURNS TABLE (name text, ordering text, is_option boolean)
+LANGUAGE sql IMMUTABLE AS $$
+VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true),
+    ('keepOrder', 'conditions', true)
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count_strings(document jsonb) RETURNS bigint
+LANGUAGE sql IMMUTABLE
+    RETURN (SELECT count(*) FROM jsonb_path_query(document, 'strict $.**.type()') AS t WHERE t = '"string"');
+
+-- Raises an error about the argument "messages".
+-- Access: any.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_bad_messages(detail text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM @extschema@._inbox_raise_invalid(
+        'messages is not a valid array of message types', detail,
+        'Pass for example [{"type": "order.placed"}, {"type": "order.paid", "releaseCondition": {"predecessor": '
+        '"order.placed"}}].');
+END $$;
+
+-- Checks a release condition and returns the message types that it names.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_predecessors(condition jsonb, type text) RETURNS text[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    kind  text;
+    part  jsonb;
+    types text[] := '{}';
+BEGIN
+    IF jsonb_typeof(condition) = 'object' AND (SELECT count(*) FROM jsonb_object_keys(condition)) = 1 THEN
+        kind := (SELECT jsonb_object_keys(condition));
+    END IF;
+
+    IF kind = 'predecessor' AND jsonb_typeof(condition -> kind) = 'string' THEN
+        types := ARRAY[condition ->> kind];
+    ELSIF kind IN ('and', 'or') AND jsonb_typeof(condition -> kind) = 'array' AND condition -> kind <> '[]' THEN
+        FOR part IN SELECT jsonb_array_elements(condition -> kind) LOOP
+            types := types || @extschema@._inbox_predecessors(part, type);
+        END LOOP;
+    ELSE
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('the release condition of "%s" is not valid: %s', @extschema@._inbox_shorten(type),
+                @extschema@._inbox_shorten(condition::text)),
+            'A condition is {"predecessor": type}, {"and": [condition, ...]} or {"or": [condition, ...]}.',
+            'Name at least one predecessor, or leave releaseCondition out.');
+    END IF;
+    RETURN types;
+END $$;
+
+-- Checks one element of "messages", and returns the row that declares it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_type(sequence text, message jsonb)
+RETURNS @extschema@.sequence_message_type
+LANGUAGE plpgsql AS $$
+DECLARE
+    type      text := message ->> 'type';
+    condition jsonb := nullif(message -> 'releaseCondition', 'null');
+    types     text[] := '{}';
+    unknown   text;
+BEGIN
+    IF jsonb_typeof(message) <> 'object' THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('This element is not an object: %s', @extschema@._inbox_shorten(message::text)));
+    END IF;
+    SELECT field INTO unknown
+    FROM jsonb_object_keys(message) AS field
+    WHERE field NOT IN ('type', 'releaseCondition')
+      AND field NOT IN (SELECT f.name FROM @extschema@._inbox_flags() AS f);
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('Unknown field "%s".', @extschema@._inbox_shorten(unknown)));
+    ELSIF jsonb_typeof(message -> 'type') IS DISTINCT FROM 'string'
+        OR EXISTS (SELECT FROM @extschema@._inbox_flags() AS f WHERE jsonb_typeof(message -> f.name) <> 'boolean')
+    THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('"type" must be a string, and each option a boolean: %s',
+                @extschema@._inbox_shorten(message::text)));
+    END IF;
+    PERFORM @extschema@._inbox_check_text('type', type, 512);
+    IF condition IS NOT NULL THEN
+        -- Each message that is received evaluates the conditions that name its type.
+        PERFORM @extschema@._inbox_check_limit(
+            'releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
+        -- Each type once, in the order in which the condition names them.
+        types := ARRAY(
+            SELECT p.type FROM unnest(@extschema@._inbox_predecessors(condition, type)) WITH ORDINALITY
+                AS p (type, place)
+            GROUP BY p.type ORDER BY min(p.place));
+    END IF;
+    RETURN ROW(type, sequence, condition, types);
+END $$;
+
+-- Checks that no type is declared twice, that all predecessors are declared, and that there is no cycle.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_order(types @extschema@.sequence_message_type[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    wrong      record;
+    names      text[];
+    successors text[];         -- of each type: the places of the types that wait for it, such as {2,5}
+    blocked    integer[];      -- how many predecessors of each type are left
+    free       integer[];
+    waits_for  integer[];
+    place      integer;
+    successor  integer;
+    path       text;
+BEGIN
+    SELECT t.message_type AS type INTO wrong FROM unnest(types) AS t GROUP BY t.message_type HAVING count(*) > 1
+    LIMIT 1;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('Message type "%s" is declared twice.', @extschema@._inbox_shorten(wrong.type)));
+    END IF;
+    SELECT t.message_type AS type, p.type AS predecessor INTO wrong
+    FROM unnest(types) AS t CROSS JOIN unnest(t.predecessors) AS p (type)
+    WHERE p.type NOT IN (SELECT o.message_type FROM unnest(types) AS o)
+    LIMIT 1;
+    IF FOUND THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('the release condition of "%s" names the unknown predecessor "%s"',
+                @extschema@._inbox_shorten(wrong.type), @extschema@._inbox_shorten(wrong.predecessor)),
+            'A predecessor must be a message type of the same sequence.', 'Declare it, or correct the name.');
+    END IF;
+
+    -- Removes the types without a remaining predecessor, one after the other. The types that are left have a cycle.
+    WITH type AS (
+        SELECT t.message_type AS name, t.predecessors, t.place
+        FROM unnest(types) WITH ORDINALITY AS t (message_type, sequence_name, release_condition, predecessors, place))
+    SELECT array_agg(t.name ORDER BY t.place), array_agg(cardinality(t.predecessors) ORDER BY t.place),
+        array_agg(coalesce(s.places, '{}') ORDER BY t.place),
+        array_agg(t.place ORDER BY t.place) FILTER (WHERE t.predecessors = '{}')
+    INTO names, blocked, successors, free
+    FROM type t
+    LEFT JOIN (
+        SELECT p.name, array_agg(o.place)::text AS places
+        FROM type o CROSS JOIN unnest(o.predecessors) AS p (name)
+        GROUP BY p.name) AS s ON s.name = t.name;
+    place := 1;
+    WHILE place <= cardinality(free) LOOP
+        FOREACH successor IN ARRAY successors[free[place]]::integer[] LOOP
+            blocked[successor] := blocked[successor] - 1;
+            IF blocked[successor] = 0 THEN
+                free := free || successor;
+            END IF;
+        END LOOP;
+        place := place + 1;
+    END LOOP;
+    IF place > cardinality(names) OR names IS NULL THEN
+        RETURN;
+    END IF;
+
+    -- Each of them waits for another one of them. After enough steps from one to the next, we are in the cycle.
+    FOR other IN 1 .. cardinality(names) LOOP
+        IF blocked[other] > 0 THEN
+            FOREACH successor IN ARRAY successors[other]::integer[] LOOP
+                waits_for[successor] := other;
+            END LOOP;
+            place := other;
+        END IF;
+    END LOOP;
+    FOR step IN 1 .. cardinality(names) LOOP
+        place := waits_for[place];
+    END LOOP;
+    path := names[place];
+    successor := place;
+    LOOP
+        successor := waits_for[successor];
+        path := path || ' waits for ' || names[successor];
+        EXIT WHEN successor = place OR length(path) > 2000;
+    END LOOP;
+    PERFORM @extschema@._inbox_raise_invalid(
+        'the release conditions form a cycle', path, 'Remove one of these predecessors.');
+END $$;
+
+-- Checks the element "messages" of a declaration, and returns the rows that declare its types.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_types(sequence text, messages jsonb)
+RETURNS @extschema@.sequence_message_type[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    types @extschema@.sequence_message_type[];
+BEGIN
+    PERFORM @extschema@._inbox_check_limit('messages', jsonb_array_length(messages), 2000, 'message types');
+    PERFORM @extschema@._inbox_check_limit('messages',
+        @extschema@._inbox_count_strings(jsonb_path_query_array(messages, '$[*].releaseCondition')), 10000,
+        'predecessors in all release conditions');
+    -- An object and an array for each condition.
+    IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN
+        PERFORM @extschema@._inbox_check_limit('messages', 101, 100, 'levels');
+    END IF;
+    types := ARRAY(
+        SELECT @extschema@._inbox_read_type(sequence, element) FROM jsonb_array_elements(messages) AS element);
+    PERFORM @extschema@._inbox_check_order(types);
+    RETURN types;
+END $$;
+-- Former types: names under which a sequence has claimed messages, and no longer does. A delivery also looks for its id
+-- under them, which is slower. So they are only noted where they are needed, and end with their claims.
+-- Access: operator.
+
+-- Notes what a change of a declaration leaves behind. Expects the lock of declarations.
+--
+--     known      the old declaration. NULL for a new sequence, which may have been a plain consumer
+--     declared   the new one. NULL if the sequence is dropped
+CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_types(
+    sequence text, known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared);
+    gets_types   boolean := NOT has_no_types AND CASE
+        WHEN known.name IS NOT NULL THEN @extschema@._inbox_is_untyped(known)
+        WHEN @extschema@._inbox_has_claims(sequence, true) THEN true
+        ELSE EXISTS (SELECT FROM @extschema@.sequenced_message m
+            WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
+    END;
+    used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
+    -- Then even the types that stay have claims in a place that the new declaration does not maintain.
+    leaves_ring  boolean := used_ring AND (declared.ordering = 'conditions'
+        OR known.required_types = '{}' AND declared.required_types <> '{}');
+    type         text;
+BEGIN
+    FOR type IN
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = sequence
+        UNION SELECT sequence WHERE gets_types
+        UNION SELECT m.message_type FROM @extschema@.sequenced_message m
+            WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL
+              AND m.sequence_instance_id IS NOT NULL
+    LOOP
+        CONTINUE WHEN CASE
+            WHEN type = sequence AND (gets_types OR has_no_types) THEN has_no_types
+            ELSE NOT leaves_ring AND declared.messages @> jsonb_build_array(jsonb_build_object('type', type))
+        END;
+        INSERT INTO @extschema@.sequence_former_type AS f
+            (sequence_name, message_type, for_all_types, was_stream, noted_at, retention)
+        VALUES (sequence, type, gets_types AND type = sequence, used_ring, 'infinity',
+            @extschema@._inbox_stream_retention(known.ordering, known.required_types, known.retention))
+        ON CONFLICT (sequence_name, message_type) DO UPDATE SET
+            for_all_types = f.for_all_types OR EXCLUDED.for_all_types, was_stream = f.was_stream OR EXCLUDED.was_stream,
+            noted_at = EXCLUDED.noted_at, retention = coalesce(EXCLUDED.retention, f.retention);
+    END LOOP;
+    UPDATE @extschema@.sequence_former_type f SET retention = declared.retention     -- it applies to existing claims
+    WHERE f.sequence_name = sequence AND f.retention <> declared.retention;
+END $$;
+
+-- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed, so the
+-- retention begins when housekeeping finds none from before the declaration changed. Later ones must not count: the
+-- name can stay in use for ever, for example by a plain consumer. Takes the lock that keeps declarations as they are.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_types() RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    former    @extschema@.sequence_former_type;
+    declared  @extschema@.sequence_type;
+    is_former boolean;     -- if a declaration uses the name, its messages and claims say nothing
+    ended_at  timestamptz;
+BEGIN
+    PERFORM @extschema@._inbox_lock_declarations();
+    FOR former IN SELECT f.* FROM @extschema@.sequence_former_type f ORDER BY f.sequence_name, f.message_type LOOP
+        declared := @extschema@._inbox_declaration(former.sequence_name);
+        is_former := CASE
+            WHEN former.for_all_types THEN NOT @extschema@._inbox_is_untyped(declared)
+            ELSE @extschema@._inbox_sequence_of(former.message_type) IS NULL
+        END;
+        ended_at := CASE
+            WHEN is_former AND EXISTS (SELECT FROM @extschema@.sequenced_message m
+                WHERE m.message_type = former.message_type AND m.state <> 'SKIPPED'
+                  AND (former.for_all_types OR m.sequence_instance_id IS NOT NULL)
+                  AND m.created_at <= declared.declared_at AND m.created_at <= former.noted_at) THEN 'infinity'
+            ELSE least(former.noted_at, clock_timestamp())
+        END;
+        IF ended_at <> former.noted_at THEN
+            UPDATE @extschema@.sequence_former_type f SET noted_at = ended_at
+            WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+        ELSIF ended_at < clock_timestamp() - greatest(
+            @extschema@._inbox_read_setting('claim_retention')::interval, former.retention,
+            @extschema@._inbox_stream_retention(declared.ordering, declared.required_types, declared.retention))
+        THEN
+            -- The claims of a sequence that ends last as long as their instances, but need nothing from the ring.
+            IF is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
+                AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type)
+            THEN
+                UPDATE @extschema@.sequence_former_type f SET retention = NULL
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type
+                  AND f.retention IS NOT NULL;
+            ELSE
+                DELETE FROM @extschema@.sequence_former_type f
+                WHERE f.sequence_name = former.sequence_name AND f.message_type = former.message_type;
+            END IF;
+        END IF;
+    END LOOP;
+END $$;
+-- Declaring and dropping sequences.
+-- Access: operator.
+
+-- A transaction with an older snapshot would overlook the newest instances and messages of a sequence.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF @extschema@._inbox_keeps_snapshot() THEN
+        RAISE serialization_failure USING
+            MESSAGE = 'a declaration can only be replaced or dropped at READ COMMITTED',
+            HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED.';
+    END IF;
+END $$;
+
+-- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes:
+-- another service may have declared them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    had_no_types boolean := @extschema@._inbox_is_untyped(known);
+    has_no_types boolean := @extschema@._inbox_is_untyped(declared);
+    removed      text[];
+    unfinished   record;
+BEGIN
+    IF known.ordering <> declared.ordering
+        AND EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = declared.name)
+    THEN
+        RAISE object_in_use USING
+            MESSAGE = format(
+                'the ordering of sequence "%s" cannot change while it has instances',
+                @extschema@._inbox_shorten(declared.name)),
+            HINT = 'Read docs/sequences.md#changing-the-ordering. Then retire it, and declare the same name again. '
+                'Under another name, redeliveries would run again.';
+    END IF;
+
+    removed := ARRAY(
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name
+        UNION SELECT known.name WHERE had_no_types
+        EXCEPT SELECT element ->> 'type' FROM jsonb_array_elements(declared.messages) AS element
+        EXCEPT SELECT declared.name WHERE has_no_types
+        ORDER BY 1);
+    SELECT m.id, m.message_type AS type INTO unfinished
+    FROM unnest(removed) AS type
+    CROSS JOIN LATERAL (
+        SELECT o.* FROM @extschema@.sequenced_message o
+        WHERE o.message_type = type AND o.sequence_instance_id IS NOT NULL AND o.state <> 'SKIPPED'
+        ORDER BY o.idempotence_id       -- only one index has this order
+        LIMIT 1) AS m
+    LIMIT 1;
+    IF FOUND THEN
+        RAISE object_in_use USING
+            MESSAGE = format(
+                'message type "%s" still has unfinished messages', @extschema@._inbox_shorten(unfinished.type)),
+            DETAIL = format('One of them is message %s.', unfinished.id),
+            HINT = 'Retry those that are dead letters, and wait until all are processed. '
+                'Or discard them with inbox_skip().';
+    ELSIF removed <> '{}' THEN
+        RAISE NOTICE USING
+            MESSAGE = format('sequence "%s" no longer has these message types: %s',
+                @extschema@._inbox_shorten(declared.name), left(array_to_string(removed, ', '), 2000)),
+            HINT = 'If another service uses them, restore its declaration, and give yours another name.';
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_declaration(
+    sequence_name text, retention interval, messages jsonb, ordering text, on_failure text, expiry_grace interval)
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    unused text;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
+    PERFORM @extschema@._inbox_check_text(argument, given, 1000)
+    FROM (VALUES ('retention', retention::text), ('messages', jsonb_typeof(messages)), ('ordering', ordering),
+        ('on_failure', on_failure), ('expiry_grace', expiry_grace::text)) AS v (argument, given);
+    IF retention <= interval '0' OR expiry_grace < interval '0' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('retention must be positive and expiry_grace not negative: "%s", "%s"', retention, expiry_grace),
+            'retention is how long an instance is kept, expiry_grace how much later an open one expires.',
+            'Pass intervals such as ''14 days''.');
+    ELSIF greatest(retention, expiry_grace) > interval '1000 years'
+        OR greatest(abs(extract(year FROM retention)), abs(extract(year FROM expiry_grace))) > 1000
+    THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('retention and expiry_grace must be at most 1000 years: "%s", "%s"', retention, expiry_grace),
+            'Postgres cannot store a later end of an instance.', 'Pass intervals such as ''14 days''.');
+    ELSIF ordering NOT IN ('conditions', 'position', 'arrival') THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('ordering is not valid: "%s"', @extschema@._inbox_shorten(ordering)),
+            'Messages are ordered by release conditions, by positions, or as they arrive.',
+            'Use ''conditions'', ''position'' or ''arrival''.');
+    ELSIF on_failure NOT IN ('block', 'skip') THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('on_failure is not valid: "%s"', @extschema@._inbox_shorten(on_failure)),
+            'Successors of a failed message wait for it, or they do not.', 'Use ''block'' or ''skip''.');
+    ELSIF jsonb_typeof(messages) <> 'array' THEN
+        PERFORM @extschema@._inbox_raise_bad_messages(
+            format('This is not an array: %s', @extschema@._inbox_shorten(messages::text)));
+    END IF;
+
+    unused := concat_ws(', ',
+        (SELECT string_agg(f.name, ', ') FROM @extschema@._inbox_flags() AS f (name, used_by)
+         WHERE f.used_by <> ordering AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
+        (SELECT 'releaseCondition' FROM jsonb_array_elements(messages) AS element
+         WHERE ordering <> 'conditions' AND element -> 'releaseCondition' <> 'null' LIMIT 1));
+    IF unused <> '' THEN
+        RAISE WARNING USING
+            MESSAGE = format('sequence "%s" has options that its ordering ignores: %s',
+                @extschema@._inbox_shorten(sequence_name), unused),
+            HINT = format('Its ordering is ''%s''. Leave them out, or change the ordering.', ordering);
+    ELSIF ordering = 'conditions' AND messages = '[]' THEN
+        RAISE WARNING USING
+            MESSAGE = format('sequence "%s" has no message types, so inbox_take() refuses its messages',
+                @extschema@._inbox_shorten(sequence_name)),
+            HINT = 'List its types in messages, or pass ordering => ''arrival'' or ''position''.';
+    END IF;
+END $$;
+
+-- Expects the lock of declarations.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
+RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    type @extschema@.sequence_message_type;
+BEGIN
+    -- ON CONFLICT DO UPDATE would leave a lock on the new row, which _inbox_declaration() must then examine.
+    UPDATE @extschema@.sequence_type s SET
+        retention = declared.retention, ordering = declared.ordering, on_failure = declared.on_failure,
+        recording_until = declared.recording_until, expiry_grace = declared.expiry_grace,
+        declared_at = declared.declared_at, messages = declared.messages, required_types = declared.required_types,
+        options = declared.options, was_stream = declared.was_stream
+    WHERE s.name = declared.name;
+    IF NOT FOUND THEN
+        INSERT INTO @extschema@.sequence_type VALUES (declared.*)
+        ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared it after the snapshot
+    END IF;
+    IF known.retention <> declared.retention THEN     -- also holds for the existing instances
+        UPDATE @extschema@.sequence_instance i
+        SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + declared.retention) AT TIME ZONE 'UTC'
+        WHERE i.name = declared.name AND i.retain_until < 'infinity';
+    END IF;
+    DELETE FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name;
+    SELECT o.* INTO type
+    FROM unnest(types) AS t JOIN @extschema@.sequence_message_type o ON o.message_type = t.message_type LIMIT 1;
+    IF FOUND THEN
+        RAISE duplicate_object USING
+            MESSAGE = format('message type "%s" already belongs to sequence "%s"',
+                @extschema@._inbox_shorten(type.message_type), @extschema@._inbox_shorten(type.sequence_name)),
+            HINT = 'A message type belongs to one sequence at most. Give the new type a qualified name.';
+    END IF;
+    FOREACH type IN ARRAY types LOOP
+        INSERT INTO @extschema@.sequence_message_type VALUES (type.*)
+        ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared the type after the snapshot
+    END LOOP;
+END $$;
+
+-- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
+    sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
+    ordering text DEFAULT 'conditions', on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL,
+    expiry_grace interval DEFAULT '0')
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    sequence_name text COLLATE "default" := inbox_declare_sequence.sequence_name;
+    ordering      text COLLATE "default" := inbox_declare_sequence.ordering;
+    on_failure    text COLLATE "default" := inbox_declare_sequence.on_failure;
+    known         @extschema@.sequence_type;
+    declared      @extschema@.sequence_type;
+    types         @extschema@.sequence_message_type[];
+    streamed      text[] COLLATE "default";
+    instance      @extschema@.sequence_instance;
+BEGIN
+    PERFORM @extschema@._inbox_check_declaration(
+        sequence_name, retention, messages, ordering, on_failure, expiry_grace);
+    IF ordering = 'arrival' AND messages = '[]' THEN
+        messages := jsonb_build_array(jsonb_build_object('type', sequence_name));
+    END IF;
+    known := @extschema@._inbox_declaration(sequence_name);
+    declared := ROW(
+        sequence_name, retention, ordering, on_failure, recording_until, expiry_grace, known.declared_at, messages,
+        ARRAY(
+            SELECT element ->> 'type' FROM jsonb_array_elements(messages) AS element
+            WHERE ordering = 'position' AND element @> '{"final": true}'
+               OR ordering = 'conditions' AND NOT element @> '{"optional": true}'),
+        ARRAY(
+            SELECT f.name FROM @extschema@._inbox_flags() AS f
+            WHERE f.is_option AND f.ordering = ordering
+              AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
+        known.was_stream);
+    -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
+    IF known = declared THEN
+        RETURN;
+    ELSIF known.name IS NOT NULL THEN
+        PERFORM @extschema@._inbox_require_read_committed();
+    END IF;
+    types := @extschema@._inbox_read_types(sequence_name, messages);
+
+    -- All checks that can take long come before this lock. It waits for the transactions that use the old declaration,
+    -- and makes new ones wait until they can see the new one: see _inbox_lock_declarations().
+    LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
+    known := @extschema@._inbox_declaration(sequence_name);     -- may have changed since
+    PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
+    PERFORM @extschema@._inbox_remember_types(sequence_name, known, declared);
+    declared.declared_at := clock_timestamp();
+    -- Older versions have not noted their former types, so this also looks for claims.
+    streamed := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
+    declared.was_stream := ordering = 'conditions' AND EXISTS (
+        SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(
+            @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (streamed)));
+    PERFORM @extschema@._inbox_write_declaration(known, declared, types);
+
+    FOR instance IN
+        SELECT i.* FROM @extschema@.sequence_instance i
+        WHERE i.name = sequence_name AND EXISTS (
+            SELECT FROM @extschema@.sequenced_message m
+            WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
+            OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
+    LOOP
+        PERFORM @extschema@._inbox_reconsider(declared, instance);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
+    'declares a sequence, or replaces its declaration and releases the waiting messages that may now be processed';
+
+-- Takes the lock of declarations.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+#variable_conflict use_variable
+DECLARE
+    sequence_name text COLLATE "default" := inbox_drop_sequence.sequence_name;
+BEGIN
+    PERFORM @extschema@._inbox_check_text('sequence_name', sequence_name, 512);
+    PERFORM @extschema@._inbox_require_read_committed();
+    LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
+    IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
+        RAISE dependent_objects_still_exist USING
+            MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
+            HINT = 'Those of a stream never expire. See docs/administration.md#retire-a-consumer.';
+    END IF;
+
+    PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
+    DELETE FROM @extschema@.sequence_type s WHERE s.name = sequence_name;
+    IF NOT FOUND THEN
+        PERFORM @extschema@._inbox_raise_undeclared('sequence', sequence_name);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_drop_sequence IS 'drops the declaration of a sequence that has no instances';
+-- Housekeeping: ends and deletes sequence instances, deletes dead letters, and rotates and packs the ring.
+-- Access: operator.
+
+-- Whether the tables are a copy that another server maintains. A subscriber that rotated by itself would get claims
+-- into a table that it takes for sealed.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_replica() RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT pg_is_in_recovery() OR EXISTS (
+        SELECT FROM pg_subscription_rel s
+        WHERE s.srrelid IN (SELECT t::oid FROM @extschema@._inbox_ring_tables() AS t)) $$;
+
+-- Locks the instances and messages that it changes, but skips those that are locked. Closes the gate if it rotates.
+-- Other joins than nested loops would read all instances or all claims.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_housekeeping(batch_size integer DEFAULT 1000)
+RETURNS TABLE (closed bigint, expired bigint, removed bigint, rotated boolean, more boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_hashjoin TO off SET enable_mergejoin TO off
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    failures   integer;
+    holders    text[];
+    has_locked boolean := false;
+    is_retry   boolean;
+    -- A transaction does not wait for its own lock, and would seal its own claim. This is asked first, because the work
+    -- below takes the gate, too, but only to give claims back.
+    has_claims boolean := EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = pg_backend_pid());
+BEGIN
+    IF (batch_size >= 1) IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('batch_size must be at least 1: %s', batch_size),
+            'It limits how many instances and dead letters one call ends or deletes.', 'Leave it out for the default.');
+    END IF;
+    SELECT 0, 0, 0, false, false INTO closed, expired, removed, rotated, more;
+    IF @extschema@._inbox_is_replica() THEN
+        RETURN NEXT;
+        RETURN;
+    END IF;
+    PERFORM @extschema@._inbox_check_row_security();
+    SELECT s.gate_failures, s.gate_holders INTO failures, holders
+    FROM @extschema@.inbox_housekeeping_status s ORDER BY s.ran_at DESC LIMIT 1;
+    failures := coalesce(failures, 0);
+
+    -- After a failed attempt, the rotation comes before any row is locked. Otherwise it could wait again for a consumer
+    -- that is waiting for such a row.
+    is_retry := failures > 0;
+    IF is_retry AND NOT has_claims THEN
+        SELECT e.* INTO failures, holders, rotated, has_locked
+        FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+    END IF;
+    IF NOT has_locked THEN
+        SELECT e.closed, e.expired, e.removed, e.more INTO closed, expired, removed, more
+        FROM @extschema@._inbox_expire_messages(batch_size) AS e;
+        more := @extschema@._inbox_remove_kept_claims(batch_size) >= batch_size OR more;
+        PERFORM @extschema@._inbox_forget_types();
+    END IF;
+    IF NOT is_retry AND NOT has_claims THEN
+        SELECT e.* INTO failures, holders, rotated, has_locked
+        FROM @extschema@._inbox_empty_tables(failures, holders) AS e;
+    END IF;
+
+    -- If the ring is locked, new claims wait until this transaction ends, and the rest is left to the next call.
+    IF has_locked THEN
+        more := more OR is_retry OR EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    ELSIF @extschema@._inbox_write_filter() OR @extschema@._inbox_pack(least(batch_size, 10000) * 500) THEN
+        more := true;
+    END IF;
+    DELETE FROM @extschema@.inbox_housekeeping_status s
+    WHERE s.ran_at = ANY (ARRAY(SELECT o.ran_at FROM @extschema@.inbox_housekeeping_status o FOR UPDATE SKIP LOCKED));
+    INSERT INTO @extschema@.inbox_housekeeping_status (ran_at, gate_failures, gate_holders)
+    VALUES (clock_timestamp(), failures, holders) ON CONFLICT DO NOTHING;
+    RETURN NEXT;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_housekeeping IS
+    'closes, expires and deletes sequence instances, and deletes expired claims and dead letters, one batch for each '
+    'call';
+
+-- Returns when inbox_run_housekeeping() starts no more batches. A statement_timeout covers the whole CALL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_housekeeping_deadline(time_limit interval) RETURNS timestamptz
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    IF (time_limit >= '0') IS NOT TRUE THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('time_limit must not be negative or NULL: %s', time_limit),
+            'After this time, no further batch is started.', 'Leave it out for the default.');
+    END IF;
+    RETURN clock_timestamp() + least(time_limit, @extschema@._inbox_statement_timeout() * interval '1 ms' / 3);
+END $$;
+
+-- A procedure that commits cannot have a SET clause, so this runs with the caller's search_path.
+CREATE OR REPLACE PROCEDURE @extschema@.inbox_run_housekeeping(time_limit interval DEFAULT '50 seconds')
+LANGUAGE plpgsql AS $$
+DECLARE
+    deadline pg_catalog.timestamptz := @extschema@._inbox_housekeeping_deadline(time_limit);
+    has_more boolean;
+BEGIN
+    LOOP
+        SELECT h.more INTO has_more FROM @extschema@.inbox_housekeeping() AS h;
+        COMMIT;
+        EXIT WHEN NOT has_more OR pg_catalog.clock_timestamp() OPERATOR(pg_catalog.>=) deadline;
+    END LOOP;
+END $$;
+COMMENT ON PROCEDURE @extschema@.inbox_run_housekeeping IS
+    'calls inbox_housekeeping() and commits, until nothing is left to do or the time limit is reached';
+-- The filter of sealed claims.
+-- Access: operator.
+
+-- The filter of sealed claims. Most messages are new, so the library would search the indexes of both sealed tables for
+-- nothing. The filter has a short hash of each claim: if that of a message is missing, neither table has its claim. If
+-- there is no filter since the last rotation, the library searches the indexes.
+--
+-- The filter is no data: it is not dumped or replicated, and a crash empties it. Claims do not wait for its lock.
+CREATE UNLOGGED TABLE IF NOT EXISTS @extschema@._inbox_filter (page bytea NOT NULL) WITH (
+    fillfactor = 10, autovacuum_enabled = off);
+ALTER TABLE @extschema@._inbox_filter ALTER page SET STORAGE PLAIN;
+COMMENT ON COLUMN @extschema@._inbox_filter.page IS
+    'time of the last rotation, number of pages, number of this page, and sorted hashes of 4 bytes';
+
+-- Makes the filter after a rotation. Returns false if there is nothing to do, or if another transaction is in the way.
+-- The library finds a page by its number, so each page has a block of its own.
+-- Takes the gate, and the exclusive lock of _inbox_filter.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
+LANGUAGE plpgsql SET lock_timeout TO '100ms'
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    ring   @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+    sealed regclass[] := ARRAY['@extschema@.inbox_claim_' || (ring.generation + 1) % 3,
+        '@extschema@.inbox_claim_' || (ring.generation + 2) % 3];
+BEGIN
+    IF isfinite(ring.sealed_at) IS NOT TRUE     -- there was no rotation
+        -- One row is from a dump, which may not be restored completely.
+        OR (SELECT count(*) FROM @extschema@.inbox_claim_ring) > 1
+        OR EXISTS (SELECT FROM @extschema@._inbox_filter f
+            WHERE substring(f.page FOR 8) = timestamptz_send(ring.sealed_at))
+        -- Larger tables take too long.
+        OR (SELECT sum(pg_relation_size(s.id)) NOT BETWEEN 1 AND least(
+            512 * 1048576, @extschema@._inbox_statement_timeout() * 4096)
+                -- A table gets a new file when it is emptied. While it has its first one, a dump may be filling it.
+                OR bool_or(pg_relation_size(s.id) > 0 AND pg_relation_filenode(s.id) = s.id)
+                    FROM unnest(sealed) AS s (id))
+        OR @extschema@._inbox_enter_ring() <> ring.generation
+        -- Only dead rows.
+        OR NOT EXISTS (SELECT FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3))
+    THEN
+        RETURN false;
+    END IF;
+    TRUNCATE @extschema@._inbox_filter;
+    INSERT INTO @extschema@._inbox_filter (page)
+    SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page)
+        || string_agg(DISTINCT h.hash, '' ORDER BY h.hash)
+    FROM (
+        SELECT c.pages, ((c.hash >> 32 & 4294967295) * c.pages >> 32)::integer AS page,
+            substring(int8send(c.hash) FROM 5) AS hash
+        FROM (
+            SELECT hashtextextended(p.message_id, hashtextextended(p.consumer, 0)) AS hash,
+                (count(*) OVER () / 1700 + 1)::integer AS pages
+            FROM @extschema@._inbox_plain_claim p WHERE p.place NOT IN (ring.generation % 3, 3)) AS c) AS h
+    GROUP BY h.pages, h.page ORDER BY h.page;
+    RETURN true;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN false;
+END $$;
+-- Functions of the compiled library. uncompiled.sql has the same functions in SQL.
+--
+-- The number at the end of a symbol stands for the contract between this script and the library. A change of an
+-- argument, of a result, of an SQL function that the library calls, or of the tables that it reads needs a new number:
+--
+--   * A newer library keeps the old symbols. So it works with an older script until somebody runs ALTER EXTENSION ...
+--     UPDATE.
+--   * After that, older connections still have the old library. It lacks the new symbols, so they get an error. With
+--     the old symbols, they would follow the old rules: 0.3.0 would claim a message again whose claim is packed.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_plain_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_sequenced_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_plain_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_try_claim_sequenced_5_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_claim_batch_5_wrapper';
+
+-- The library receives a message that arrives in order. In all other cases, it calls _inbox_receive().
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_6_wrapper';
+
+-- The library takes a new message that may run now, and passes a stored one to _inbox_take_head(). In all other cases,
+-- it calls _inbox_take_message().
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
+
+-- Makes COMMIT fail until inbox_done(), if its argument says that a message was taken. Returns that argument.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_guard_commit_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_done_6_wrapper';
+
+-- Returns NULL unless the bytes are text in UTF-8. SQL needs a subtransaction to find that out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE c IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'inbox_as_text_6_wrapper';
+
+-- Does _inbox_find_in_ring(). NULL: SQL must do it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_fast_find_5_wrapper';
+
+-- The next functions look something up in an index.
+
+-- Whether a message may be stored. Does not distinguish a message type and a plain consumer of the same name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_is_stored_3_wrapper';
+
+-- Whether an instance stores a message in this state, or in any. The instance of a plain consumer is NULL and stores
+-- none.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stores(instance bigint, message_state text DEFAULT NULL) RETURNS boolean
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_stores_3_wrapper';
+
+-- Of the given message types, returns those that have a processed message in an instance.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_processed_types_3_wrapper';
+
+-- False: an instance is certainly not complete. Otherwise, _inbox_is_complete() decides.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_may_be_complete_3_wrapper';
+
+-- Returns the value of the parameter sequential_inbox.NAME, or NULL if it is not set.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
+LANGUAGE c STABLE STRICT AS 'MODULE_PATHNAME', 'inbox_parameter_4_wrapper';
+
+-- Counts an event n times in inbox_stat, and returns it. The decisions of inbox_receive() are such events, and the
+-- results of inbox_claim() are claimed and claim_duplicate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text, n bigint DEFAULT 1) RETURNS text
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_count_6_wrapper';
+
+-- Counts in inbox_stat the messages of a batch that will wait for another transaction. Their wait lasts until
+-- _inbox_end_waits(), or until an error. Expects the lock of the declarations, and takes the gate of the ring.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
+    intent text, sequence text, types text[], keys text[], contexts text[])
+RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_begin_waits_6_wrapper';
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_waits() RETURNS void
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_end_waits_6_wrapper';
+-- The library can only read UTF-8. Other databases get the SQL twins of its functions.
+DO $uncompiled$ BEGIN IF getdatabaseencoding() <> 'UTF8' THEN
+-- The functions of compiled.sql in SQL, for servers without the compiled library, and for databases that are not in
+-- UTF-8.
+
+-- There are no statistics.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_count(kind text, name text, event text, n bigint DEFAULT 1) RETURNS text
+LANGUAGE sql RETURN event;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_begin_waits(
+    intent text, sequence text, types text[], keys text[], contexts text[])
+RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_end_waits() RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN END $$;
+
+-- There are no fast paths.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_fast_find(ring_name text, keys text[]) RETURNS text[]
+LANGUAGE sql IMMUTABLE RETURN NULL::text[];
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stored(type text, key text) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_stores(instance bigint, message_state text DEFAULT NULL) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM @extschema@.sequenced_message m
+        WHERE m.sequence_instance_id = instance     -- with a range, the index finds the state
+          AND m.state BETWEEN coalesce(message_state, '') AND coalesce(message_state, 'Z'));
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_processed_types(instance bigint, types text[]) RETURNS text[]
+LANGUAGE plpgsql STRICT AS $$
+#variable_conflict use_variable
+DECLARE
+    type      text;
+    processed text[] := '{}';
+BEGIN
+    FOREACH type IN ARRAY types LOOP
+        PERFORM FROM @extschema@._inbox_processed c
+        WHERE c.instance = instance AND c.type = type LIMIT 1;
+        IF FOUND THEN
+            processed := array_append(processed, type);
+        END IF;
+    END LOOP;
+    RETURN processed;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_may_be_complete(instance bigint, sequence text) RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN true;
+
+-- Returns NULL unless the bytes are text in UTF-8 that this database can represent.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_as_text(bytes bytea) RETURNS text
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+BEGIN
+    -- Most binary formats have an early NUL, which is much cheaper to find than to catch.
+    RETURN CASE WHEN position(decode('00', 'hex') IN substring(bytes FOR 64)) = 0 THEN convert_from(bytes, 'UTF8') END;
+EXCEPTION
+    WHEN data_exception THEN
+        RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id text) RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_claim_plain(consumer, message_id);
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_claim_sequenced(message_type, idempotence_id, sequence_instance_id);
+
+-- As an entry point it gets a generic plan. A custom plan would copy the payload.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    SELECT r.* INTO decision, reason, sequence_instance_id, message_id, released
+    FROM @extschema@._inbox_receive(
+        message_type, idempotence_id, context_id, payload, message_key, headers, "position", wait) AS r;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@._inbox_take_message(
+    consumer, id, context, payload, type, "position", message_key, headers, payload_text);
+
+-- Writes no row, and needs no transaction id. An assignment is not a statement for the executor, unlike PERFORM.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    last_take regclass := to_regclass('@extschema@._inbox_last_take_seq');
+    ignored   text;
+BEGIN
+    IF has_sequence_privilege(last_take, 'SELECT, USAGE') THEN     -- grants "on all tables" do not include it
+        ignored := pg_sequence_last_value(last_take);
+    END IF;
+    ignored := set_config('inbox.guard',
+        CASE WHEN is_taken OR current_setting('inbox.guard', true) = 'open' THEN 'open' ELSE 'done' END, true);
+    BEGIN
+        IF is_taken THEN
+            EXECUTE 'DECLARE inbox_commit_guard NO SCROLL CURSOR WITH HOLD '
+                'FOR SELECT @extschema@._inbox_raise_not_done()';
+        END IF;
+    EXCEPTION
+        WHEN duplicate_cursor THEN NULL;
+    END;
+    RETURN is_taken;
+END $$;
+
+-- Like any statement, it fails in an aborted transaction, whose COMMIT would roll back without an error. It calls no
+-- function of the inbox, because a handler may have changed to a role without access.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_done() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    guard    refcursor := 'inbox_commit_guard';
+    has_take boolean := current_setting('inbox.guard', true) <> '';
+    ignored  text;
+BEGIN
+    BEGIN
+        CLOSE guard;
+        has_take := true;
+    EXCEPTION
+        WHEN invalid_cursor_name THEN NULL;
+    END;
+    IF has_take IS NOT TRUE THEN
+        has_take := EXISTS (
+            SELECT FROM pg_locks l
+            WHERE l.pid = pg_backend_pid() AND l.mode = 'RowExclusiveLock'
+              AND l.relation = to_regclass('@extschema@._inbox_last_take_seq'));
+    END IF;
+    IF has_take IS NOT TRUE THEN
+        RAISE invalid_transaction_termination USING
+            MESSAGE = 'inbox_done() was called without inbox_take() in this transaction',
+            DETAIL = 'The transaction of inbox_take() has ended, or it runs on another connection.',
+            HINT = 'Run inbox_take(), the handler and inbox_done() in one transaction on one connection. '
+                'Do not commit or roll back in the handler.';
+    END IF;
+    ignored := set_config('inbox.guard', 'done', true);
+END $$;
+
+-- Calls inbox_claim(), but does not wait for another transaction. The instance of a plain consumer is NULL.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_try_claim(type text, key text, instance bigint) RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+DECLARE
+    old_timeout text;
+    is_claimed  boolean;
+BEGIN
+    old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
+    IF instance IS NULL THEN
+        is_claimed := @extschema@._inbox_claim_plain(type, key);
+    ELSE
+        is_claimed := @extschema@._inbox_claim_sequenced(type, key, instance);
+    END IF;
+    PERFORM @extschema@._inbox_set_lock_timeout(old_timeout);
+    RETURN CASE WHEN is_claimed THEN 'claimed' ELSE 'duplicate' END;
+EXCEPTION
+    WHEN lock_not_available THEN
+        RETURN 'in_flight';
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id text) RETURNS text
+LANGUAGE sql RETURN @extschema@._inbox_try_claim(consumer, message_id, NULL);
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id text, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off AS $$
+BEGIN
+    IF sequence_instance_id IS NULL THEN
+        PERFORM @extschema@._inbox_raise_no_instance(sequence_instance_id);
+    END IF;
+    RETURN @extschema@._inbox_try_claim(message_type COLLATE "default", idempotence_id, sequence_instance_id);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim_batch(consumer text, message_ids text[]) RETURNS boolean[]
+LANGUAGE sql RETURN @extschema@._inbox_claim_batch(consumer, message_ids);
+
+-- Only the compiled library uses the filter.
+-- Access: operator.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_write_filter() RETURNS boolean
+LANGUAGE sql IMMUTABLE RETURN false;
+END IF; END $uncompiled$;
+-- The settings that are data: they decide what an inbox does, so a dump and a standby have them too. A parameter of the
+-- server, such as sequential_inbox.claim_retention, wins over its row.
+
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_setting (
+    name        text COLLATE "C" PRIMARY KEY,
+    value       text NOT NULL,
+    description text NOT NULL
+);
+COMMENT ON TABLE @extschema@.inbox_setting IS 'Settings of the inbox; change the column value';
+COMMENT ON COLUMN @extschema@.inbox_setting.name IS 'name of the setting';
+COMMENT ON COLUMN @extschema@.inbox_setting.value IS 'its value';
+COMMENT ON COLUMN @extschema@.inbox_setting.description IS 'what it does';
+
+-- All settings with their defaults. They also apply if a row is missing.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_default_settings() RETURNS TABLE (name text, value text, description text)
+LANGUAGE sql IMMUTABLE AS $$
+VALUES
+    ('claim_retention', '14 days', 'how long a claim of a plain consumer protects against duplicates'),
+    ('dead_letter_retention', '30 days', 'how long a dead letter is kept'),
+    ('claim_table_size', '64 MB', 'how large the table of new claims gets before older claims are packed'),
+    ('rotation_lock_timeout', '100ms', 'how long inbox_housekeeping() may block new claims'),
+    ('notify', 'off', 'whether NOTIFY sequential_inbox announces messages that are ready')
+$$;
+
+-- Each setting has a line here. "NOT VALID" keeps what older versions have stored. rotation_lock_timeout is also a
+-- lock_timeout, which needs a short unit.
+ALTER TABLE @extschema@.inbox_setting DROP CONSTRAINT IF EXISTS inbox_setting_is_valid;
+ALTER TABLE @extschema@.inbox_setting ADD CONSTRAINT inbox_setting_is_valid CHECK (CASE name
+    WHEN 'claim_retention' THEN value::interval BETWEEN '0' AND '1000 years'
+    WHEN 'dead_letter_retention' THEN value::interval BETWEEN '0' AND '1000 years'
+    WHEN 'claim_table_size' THEN pg_size_bytes(value) >= 0
+    WHEN 'rotation_lock_timeout' THEN value ~ '^[0-9]+ {0,1}(ms|s|min)$' AND value::interval BETWEEN '1 ms' AND '1 min'
+    WHEN 'notify' THEN value::boolean IS NOT NULL
+    ELSE false
+END) NOT VALID;
+
+-- Messages that become READY need a setting, so there is no SET clause, which takes time. The view inbox_settings calls
+-- this with any search_path.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_setting(name text) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+#variable_conflict use_variable
+DECLARE
+    setting pg_catalog.text := @extschema@._inbox_read_parameter(name);
+BEGIN
+    IF setting IS NULL THEN
+        SELECT s.value INTO setting FROM @extschema@.inbox_setting s WHERE s.name OPERATOR(pg_catalog.=) name;
+        IF NOT FOUND THEN
+            SELECT d.value INTO setting FROM @extschema@._inbox_default_settings() d
+            WHERE d.name OPERATOR(pg_catalog.=) name;
+        END IF;
+    END IF;
+    RETURN setting;
+END $$;
+
+-- Returns a parameter without what only this connection has set, because that must not become the value of everybody.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_lasting_parameter(name text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    parameter text := 'sequential_inbox.' || name;
+    lasting   text := @extschema@._inbox_read_parameter(name);  -- this loads the library, which defines the parameter
+    own       text := (SELECT s.setting FROM pg_settings s WHERE s.name = parameter AND s.source = 'session');
+BEGIN
+    IF own IS NOT NULL THEN
+        PERFORM set_config(parameter, NULL, true);
+        lasting := @extschema@._inbox_read_parameter(name);
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_settings s WHERE s.name = parameter AND s.source <> 'client') THEN
+        lasting := NULL;
+    END IF;
+    IF own IS NOT NULL THEN
+        PERFORM set_config(parameter, own, true);
+    END IF;
+    RETURN lasting;
+END $$;
+
+-- Citus cannot insert them with one statement.
+DO $$
+DECLARE
+    setting record;
+BEGIN
+    FOR setting IN SELECT * FROM @extschema@._inbox_default_settings() LOOP
+        IF NOT EXISTS (SELECT FROM @extschema@.inbox_setting s WHERE s.name = setting.name) THEN
+            setting.value := coalesce(@extschema@._inbox_read_lasting_parameter(setting.name), setting.value);
+            INSERT INTO @extschema@.inbox_setting (name, value, description)
+            VALUES (setting.name, setting.value, setting.description);
+        END IF;
+    END LOOP;
+END $$;
+
+-- A dump or a subscription fills a table that already has these rows, so a new row replaces the old one. A trigger
+-- cannot see an ON CONFLICT clause, which therefore never applies. Its argument has the defaults, because the inserting
+-- role may have no right to call a function.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_setting() RETURNS trigger
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    replaced text;
+BEGIN
+    DELETE FROM @extschema@.inbox_setting s WHERE s.name = NEW.name RETURNING s.value INTO replaced;
+    IF replaced NOT IN (NEW.value, TG_ARGV[0]::jsonb ->> NEW.name) THEN
+        RAISE WARNING 'INSERT has changed the setting % from "%" to "%"', NEW.name, replaced, NEW.value USING
+            DETAIL = 'An INSERT into inbox_setting replaces the row, even with ON CONFLICT DO NOTHING.',
+            HINT = 'If that was not intended, restore the old value with UPDATE.';
+    END IF;
+    RETURN NEW;
+END $$;
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+        IF EXISTS (
+            SELECT FROM pg_trigger t
+            WHERE t.tgrelid = '@extschema@.inbox_setting'::regclass AND t.tgname = 'inbox_setting_replace')
+        THEN
+            DROP TRIGGER inbox_setting_replace ON @extschema@.inbox_setting;
+        END IF;
+    ELSE
+        EXECUTE format(
+            'CREATE OR REPLACE TRIGGER inbox_setting_replace BEFORE INSERT ON @extschema@.inbox_setting
+                FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_replace_setting(%L)',
+            (SELECT jsonb_object_agg(d.name, d.value) FROM @extschema@._inbox_default_settings() d));
+        ALTER TABLE @extschema@.inbox_setting ENABLE ALWAYS TRIGGER inbox_setting_replace;  -- also for a subscription
+    END IF;
+END $$;
+-- The view of the settings, and of what housekeeping did last.
+
+-- Each round of the worker updates the row. The fill factor leaves room for that on the page.
+CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
+    singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
+    installed_at  timestamptz NOT NULL DEFAULT clock_timestamp(),
+    last_run_at   timestamptz,
+    last_error    text,
+    last_error_at timestamptz,
+    failures      integer NOT NULL DEFAULT 0,
+    next_run_at   timestamptz
+) WITH (fillfactor = 50);
+COMMENT ON TABLE @extschema@.inbox_worker_status IS
+    'What the background worker did last in this database; empty without the extension';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.singleton IS 'there is one row';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.installed_at IS
+    'when the extension was created; the worker starts a few rounds later';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_run_at IS 'when the worker last ran';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error IS 'the newest error of the worker';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.last_error_at IS 'when the newest error happened';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.failures IS 'how many rounds of the worker in a row have failed';
+COMMENT ON COLUMN @extschema@.inbox_worker_status.next_run_at IS 'after a failure: when the worker tries again';
+
+-- The view reads the tables through this function. Citus cannot combine a table with a function that reads others, and
+-- cannot distribute a view that calls a function with the row type of a table.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_read_status(
+    OUT generation bigint, OUT sealed_at timestamptz, OUT next_rotation_at timestamptz, OUT ran_at timestamptz,
+    OUT gate_failures integer, OUT last_run_at timestamptz, OUT last_error text, OUT last_error_at timestamptz,
+    OUT failures integer, OUT next_run_at timestamptz)
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
+BEGIN
+    generation := ring.generation;
+    sealed_at := ring.sealed_at;
+    next_rotation_at := @extschema@._inbox_next_rotation(ring);
+    SELECT h.ran_at, h.gate_failures INTO ran_at, gate_failures FROM @extschema@.inbox_housekeeping_status h
+    ORDER BY h.ran_at DESC LIMIT 1;
+    SELECT w.last_run_at, w.last_error, w.last_error_at, w.failures, w.next_run_at
+    INTO last_run_at, last_error, last_error_at, failures, next_run_at
+    FROM @extschema@.inbox_worker_status w WHERE w.singleton;
+END $$;
+
+CREATE OR REPLACE VIEW @extschema@.inbox_settings AS
+SELECT coalesce(@extschema@._inbox_read_setting('preloaded')::boolean, false) AS preloaded,
+    coalesce(@extschema@._inbox_read_setting('housekeeping')::boolean, false) AS housekeeping,
+    @extschema@._inbox_read_setting('housekeeping_interval')::interval AS housekeeping_interval,
+    @extschema@._inbox_read_setting('housekeeping_batch_size')::integer AS housekeeping_batch_size,
+    regexp_split_to_array(nullif(@extschema@._inbox_read_setting('housekeeping_databases'), ''),
+        '[[:space:]]*,[[:space:]]*') AS housekeeping_databases,
+    @extschema@._inbox_read_setting('claim_retention')::interval AS claim_retention,
+    @extschema@._inbox_read_setting('dead_letter_retention')::interval AS dead_letter_retention,
+    @extschema@._inbox_read_setting('rotation_lock_timeout')::interval AS rotation_lock_timeout,
+    @extschema@._inbox_read_setting('notify')::boolean AS notify,
+    (s.generation % 3)::integer AS current_table,
+    nullif(s.sealed_at, '-infinity') AS current_since,
+    s.generation AS rotations,
+    nullif(s.next_rotation_at, '-infinity') AS next_rotation_at,
+    s.last_run_at, s.last_error, s.last_error_at, s.failures, s.next_run_at,
+    @extschema@._inbox_read_setting('claim_table_size') AS claim_table_size,
+    s.ran_at AS last_housekeeping_at, coalesce(s.gate_failures, 0) AS rotation_failures,
+    r.retention AS ring_retention, r.stream AS ring_retention_stream
+FROM @extschema@._inbox_read_status() AS s, @extschema@._inbox_longest_retention() AS r;
+COMMENT ON VIEW @extschema@.inbox_settings IS
+    'One row: the settings of this session, the ring, and what housekeeping did last';
+SELECT @extschema@._inbox_comment_columns('inbox_settings', 'inbox_worker_status',
+    'preloaded', 'the library is in shared_preload_libraries, so the background worker runs',
+    'current_table', 'the table of the ring that takes new claims',
+    'current_since', 'since when; NULL: since the beginning',
+    'rotations', 'how often the ring has been rotated',
+    'next_rotation_at', 'when the ring can be rotated next; NULL: now',
+    'housekeeping', 'the background worker is enabled',
+    'housekeeping_interval', 'how often the background worker starts a round, and its time limit in each database',
+    'housekeeping_batch_size', 'the batch_size of the background worker',
+    'housekeeping_databases', 'the databases of the background worker; NULL: all',
+    'claim_retention', 'the minimum of ring_retention',
+    'ring_retention', 'how long a claim in the ring protects against duplicates',
+    'ring_retention_stream', 'the stream that asks for it, even if dropped; NULL: claim_retention does',
+    'dead_letter_retention', 'how long a dead letter or a skipped message is kept',
+    'rotation_lock_timeout', 'how long a rotation may block new claims; the default grows after failed attempts',
+    'notify', 'NOTIFY announces messages that are ready',
+    'claim_table_size', 'the size of the current table from which older claims are packed',
+    'last_housekeeping_at', 'when inbox_housekeeping() last ran, whoever called it; NULL: never',
+    'rotation_failures', 'how many attempts in a row to lock the ring and its tables have failed');
+-- Views of stored messages and instances.
+
+-- All columns come from one join, so that Postgres calls _inbox_waits_for() after WHERE, ORDER BY and LIMIT.
+CREATE OR REPLACE VIEW @extschema@.inbox_messages AS
+SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind,
+    coalesce(i.name, m.message_type) AS name, m.message_type, m.idempotence_id, m.sequence_instance_id, i.context_id,
+    m.position, CASE m.state WHEN 'INCOMING' THEN 'WAITING' ELSE m.state::text END AS state, m.attempts, m.last_error,
+    CASE WHEN m.state IN ('READY', 'INCOMING') THEN m.state_changed_at ELSE m.next_attempt_at END AS next_attempt_at,
+    CASE
+        WHEN m.state = 'INCOMING' THEN 'waiting'
+        WHEN m.state <> 'FAILED' THEN lower(m.state)
+        WHEN m.next_attempt_at IS NULL THEN 'dead'
+        WHEN m.next_attempt_at > now() THEN 'retry'
+        ELSE 'overdue'
+    END AS status,
+    CASE m.state
+        WHEN 'INCOMING' THEN '{the next poll}'
+        WHEN 'WAITING' THEN coalesce(
+            @extschema@._inbox_position_waits_for(i.next_position),
+            @extschema@._inbox_waits_for(i.id, ARRAY[m.message_type]))
+    END AS waits_for,
+    octet_length(m.payload) AS payload_size, m.created_at, m.state_changed_at,
+    coalesce(m.label, m.message_type) AS type,
+    CASE
+        WHEN m.leased_until > now() THEN m.leased_until
+        WHEN m.state = 'WAITING' THEN (
+            SELECT CASE WHEN e.leased_until > now() THEN e.leased_until END FROM @extschema@._inbox_run_end e
+            WHERE e.instance = i.id AND e.position >= m.position ORDER BY e.position LIMIT 1)
+    END AS leased_until,
+    m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AS invalid,
+    CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts,
+    CASE WHEN m.leased_until <= now() AND m.state <> 'WAITING' THEN m.leased_until END AS lease_expired_at,
+    coalesce(i.name, m.message_type) IN (SELECT p.consumer FROM @extschema@.inbox_paused_consumer p) AS paused
+FROM @extschema@.sequenced_message m
+LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state <> 'SKIPPED';
+COMMENT ON VIEW @extschema@.inbox_messages IS 'Messages that are not processed yet, and what they wait for';
+SELECT @extschema@._inbox_comment_columns('inbox_messages', 'sequenced_message',
+    'id', 'the message_id for inbox_retry(), inbox_force() and inbox_skip()',
+    'kind', 'consumer or sequence',
+    'name', 'the plain consumer, or the sequence',
+    'context_id', 'the context of the sequence instance',
+    'state', 'WAITING, READY or FAILED',
+    'next_attempt_at', 'from when on inbox_poll() may return it; NULL: it waits, or is a dead letter',
+    'status',
+        'waiting (for a predecessor), ready, retry (later), overdue (a retry that is due) or dead (a dead letter)',
+    'waits_for',
+        'what a waiting message waits for: message types, {"position 3"}, or with arrival ordering {"message 17"}',
+    'payload_size', 'size of the payload in bytes; NULL: none is stored',
+    'type', 'the type that the consumer passed, or else message_type',
+    'leased_until', 'when its lease from inbox_poll() expires; NULL: it is not leased',
+    'lease_expired_at',
+        'set if its handler runs beyond the lease, or if its worker has crashed and no other has polled since',
+    'paused', 'inbox_pause() has paused its consumer',
+    'invalid', 'it was stored because inbox_take() refused it; last_error says why',
+    'rejected_because',
+        'position_taken, position_unknown, instance_ended, type_undeclared or unknown; NULL: not rejected');
+
+CREATE OR REPLACE VIEW @extschema@.inbox_dead_letters AS
+SELECT m.id, m.message_type, m.idempotence_id, m.sequence_instance_id, m.position, m.state::text, m.attempts,
+    m.last_error, m.next_attempt_at, m.created_at, m.state_changed_at, m.rejected, i.name AS sequence_name,
+    i.context_id, octet_length(m.payload) AS payload_size
+FROM @extschema@.sequenced_message m
+LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+WHERE m.state = 'FAILED' AND m.next_attempt_at IS NULL;
+COMMENT ON VIEW @extschema@.inbox_dead_letters IS 'Failed messages that nothing will retry';
+SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages',
+    'state', 'always FAILED',
+    'next_attempt_at', 'always NULL',
+    'rejected', 'its sequence does not accept it',
+    'sequence_name', 'the sequence; NULL for a plain consumer''s message');
+
+CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
+SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
+    nullif(i.retain_until, 'infinity') AS retain_until,
+    m.waiting, m.ready, m.failed, greatest(c.processed, s.processed) AS processed, i.next_position,
+    array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
+    m.oldest_waiting_at,
+    CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
+        THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
+    w.waits_for, p.ahead AS processed_ahead, p.skipped AS skipped_positions,
+    i.name IN (SELECT u.consumer FROM @extschema@.inbox_paused_consumer u) AS paused
+FROM @extschema@.sequence_instance i
+CROSS JOIN LATERAL (
+    SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
+        count(*) FILTER (WHERE m.state = 'READY') AS ready,
+        count(*) FILTER (WHERE m.state = 'FAILED') AS failed,
+        min(m.state_changed_at) FILTER (WHERE m.state = 'WAITING') AS oldest_waiting_at,
+        array_agg(DISTINCT m.message_type) FILTER (WHERE m.state = 'WAITING') AS waiting_types,
+        range_agg(int8range(m.position, m.position + 1))
+            FILTER (WHERE m.position < i.next_position AND m.state <> 'INCOMING' AND NOT m.rejected) AS left_behind
+    FROM @extschema@.sequenced_message m
+    WHERE m.sequence_instance_id = i.id) AS m
+CROSS JOIN LATERAL (
+    SELECT count(*) AS processed
+    FROM @extschema@._inbox_processed c
+    WHERE c.instance = i.id AND (i.next_position IS NULL OR NOT c.is_skipped)) AS c
+-- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
+CROSS JOIN LATERAL (
+    SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
+        @extschema@._inbox_decode_ranges(i.processed_ahead) AS ahead) AS p
+-- The claims of a stream do not say which instance they belong to.
+LEFT JOIN LATERAL (
+    SELECT sum(upper(r) - lower(r))::bigint AS processed
+    FROM @extschema@.sequence_type s,
+        unnest(multirange(int8range(1, coalesce(i.next_position, 1))) - p.skipped + p.ahead) AS r
+    WHERE s.name = i.name AND @extschema@._inbox_is_stream(s.ordering, s.required_types)) AS s ON true
+CROSS JOIN LATERAL (
+    SELECT CASE
+        WHEN m.waiting_types IS NOT NULL
+            THEN coalesce(@extschema@._inbox_position_waits_for(i.next_position),
+                @extschema@._inbox_waits_for(i.id, m.waiting_types))
+    END AS waits_for) AS w;
+COMMENT ON VIEW @extschema@.inbox_sequences IS 'Sequence instances: what they have processed, and what they wait for';
+SELECT @extschema@._inbox_comment_columns('inbox_sequences', 'sequence_instance',
+    'sequence_name', 'name of the sequence',
+    'retain_until', 'when it expires, or can be deleted; NULL: never',
+    'processed_ahead', 'position ordering: later positions that were forced and processed',
+    'waiting', 'messages that wait for a predecessor',
+    'ready', 'messages that inbox_poll() can return',
+    'failed', 'failed messages: dead letters, and those that will be retried',
+    'processed', 'processed messages. A skipped one counts only with release conditions, and a skipped position never',
+    'paused', 'inbox_pause() has paused its sequence',
+    'blocked_on', 'the message types, the position or the message that the waiting messages wait for',
+    'oldest_waiting_at', 'since when the oldest of them has waited',
+    'expiring_soon', 'open, and three quarters of the retention are over',
+    'waits_for', 'the same as blocked_on, as an array');
+-- inbox_lookup() and inbox_annotate(), which find a message by its id, and the name of its consumer or its type.
+
+-- Returns the other types under which a consumer may have claimed or stored a message: the declared ones, the former
+-- ones that no other sequence has taken over, and that of an invalid message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_other_types(consumer text, key text) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT t.message_type FROM @extschema@.sequence_message_type t WHERE t.sequence_name = consumer
+        UNION
+        SELECT f.message_type FROM @extschema@.sequence_former_type f
+        WHERE f.sequence_name = consumer
+          AND NOT EXISTS (SELECT FROM @extschema@.sequence_message_type t WHERE t.message_type = f.message_type)
+        UNION
+        SELECT m.message_type FROM @extschema@.sequenced_message m
+        WHERE (m.invalid ->> 'consumer') COLLATE "C" = consumer AND m.invalid IS NOT NULL
+          AND (m.idempotence_id = key) IS TRUE
+        EXCEPT SELECT consumer
+        ORDER BY 1);
+END $$;
+
+-- Returns what is known under one name: a row for a plain consumer, and one for a message type.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_look_up(type text, key text)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE plpgsql STABLE ROWS 2 AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT coalesce(c.kind, m.kind), c.claimed_at,
+            CASE WHEN c.is_skipped THEN nullif(c.attributes - 'inbox_skipped', '{}') ELSE c.attributes END,
+            coalesce(c.sequence_instance_id, m.sequence_instance_id), m.id,
+            coalesce(replace(m.state, 'INCOMING', 'WAITING'),
+                CASE WHEN c.is_skipped THEN 'SKIPPED' WHEN c.is_processed THEN 'PROCESSED' ELSE 'CLAIMED' END),
+            m.attempts, m.last_error
+        FROM (
+            -- A message of a stream is processed unless it is stored.
+            SELECT c.kind, c.claimed_at, c.attributes, c.sequence_instance_id,
+                c.has_stream_name OR c.processed_at IS NOT NULL AS is_processed,
+                c.attributes @> '{"inbox_skipped": true}' AS is_skipped
+            FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(type)) AND c.id2 = key
+            UNION ALL
+            SELECT p.kind, p.claimed_from, jsonb_build_object('claimed_before', p.claimed_to), NULL,
+                p.kind = 'sequence', false
+            FROM @extschema@._inbox_packed_claims(type, key) AS p) AS c
+        FULL JOIN (
+            SELECT m.id, m.sequence_instance_id, m.state, m.attempts, m.last_error,
+                CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END AS kind
+            FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND m.idempotence_id = key) AS m
+        ON m.kind = c.kind;
+END $$;
+
+-- A name can be that of a sequence and of one of its types. A message under the name itself therefore comes alone.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE plpgsql STABLE ROWS 2 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    id1  text COLLATE "default" := inbox_lookup.id1;
+    id2  text COLLATE "default" := inbox_lookup.id2;
+    type text COLLATE "default";
+BEGIN
+    PERFORM @extschema@._inbox_check_key('id1', id1, 'id2', id2);
+    RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(id1, id2) AS l;
+    IF NOT FOUND THEN
+        FOREACH type IN ARRAY @extschema@._inbox_other_types(id1, id2) LOOP
+            RETURN QUERY SELECT l.* FROM @extschema@._inbox_look_up(type, id2) AS l WHERE l.kind = 'sequence';
+        END LOOP;
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
+    'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
+    'a packed claim was made between claimed_at and attributes ->> claimed_before';
+
+-- Returns the type of the sequenced message that an annotation is meant for, or NULL. Messages of several types can
+-- have the id. A handler then means the one that its transaction has claimed. Takes the gate.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_annotated_type(consumer text, key text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    types    text[] := @extschema@._inbox_other_types(consumer, key);
+    declared @extschema@.sequence_type;
+    own      text[];
+BEGIN
+    IF types = '{}' THEN
+        RETURN consumer;
+    END IF;
+    types := ARRAY(
+        SELECT t.type FROM unnest(consumer || types) AS t (type), @extschema@._inbox_look_up(t.type, key) AS l
+        WHERE l.kind = 'sequence' AND l.claimed_at IS NOT NULL);
+    IF cardinality(types) <= 1 THEN
+        RETURN types[1];
+    END IF;
+    declared := @extschema@._inbox_consumer_declaration(consumer);
+    own := ARRAY(
+        SELECT t.type FROM unnest(types) AS t (type)
+        WHERE @extschema@._inbox_is_own_claim(
+            declared, t.type, key, @extschema@._inbox_claiming_instance(t.type, key)));
+    IF cardinality(own) = 1 THEN
+        RETURN own[1];
+    ELSIF consumer = ANY (types) THEN
+        RETURN consumer;
+    END IF;
+    RAISE WARNING USING
+        MESSAGE = format('consumer "%s" has several messages with the id "%s"',
+            @extschema@._inbox_shorten(consumer), @extschema@._inbox_shorten(key)),
+        DETAIL = 'None of them was annotated.', HINT = 'Pass the message type instead of the consumer.';
+    RETURN NULL;
+END $$;
+
+-- Takes the gate, and locks the claim.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    consumer   text COLLATE "default" := inbox_annotate.consumer;
+    message_id text COLLATE "default" := inbox_annotate.message_id;
+    type       text COLLATE "default";
+BEGIN
+    PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('message_id', message_id, 1024);
+    PERFORM @extschema@._inbox_check_text('attributes', jsonb_typeof(attributes), 10);
+    IF jsonb_typeof(attributes) <> 'object' THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            'attributes must be a JSON object', format('The given value is of type %s.', jsonb_typeof(attributes)),
+            'Pass for example ''{"source": "orders"}''.');
+    END IF;
+    IF @extschema@._inbox_annotate_claim(consumer, message_id, true, attributes, 1048576) THEN
+        RETURN true;
+    END IF;
+    type := @extschema@._inbox_annotated_type(consumer, message_id);
+    RETURN type IS NOT NULL AND @extschema@._inbox_annotate_claim(type, message_id, false, attributes, 1048576);
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, text, jsonb) IS
+    'merges attributes into the claim of a message; false: there is no such claim';
+-- Finds stored state that contradicts itself.
+
+-- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
+-- are processed in the meantime.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_suspects()
+RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
+LANGUAGE plpgsql AS $$
+#variable_conflict use_column
+DECLARE
+    has_runs boolean := EXISTS (SELECT FROM @extschema@.inbox_claim_run);
+    instance @extschema@.sequence_instance;
+    declared @extschema@.sequence_type;
+    overdue  bigint[];
+BEGIN
+    RETURN QUERY
+        SELECT p.problem, m.message_type, m.idempotence_id, m.sequence_instance_id
+        FROM @extschema@.sequenced_message m
+        LEFT JOIN @extschema@.sequence_instance i ON i.id = m.sequence_instance_id
+        LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
+        LEFT JOIN LATERAL (
+            SELECT * FROM @extschema@._inbox_claim c
+            WHERE c.name = ANY (@extschema@._inbox_names_of(m.message_type)) AND c.id2 = m.idempotence_id
+              AND c.kind = CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequence' END
+            OFFSET 0) AS c ON true     -- so that Postgres looks up each message, and does not read all claims
+        CROSS JOIN LATERAL (VALUES
+            (m.state = 'FAILED'
+                AND (c.kind IS NOT NULL OR has_runs
+                    AND EXISTS (SELECT FROM @extschema@._inbox_packed_claims(m.message_type, m.idempotence_id) AS k
+                WHERE (k.kind = 'consumer') = (i.id IS NULL))),
+                'failed, but claimed'),
+            -- A claim in the ring can expire while its message is stored.
+            (m.state <> 'FAILED' AND c.kind IS NULL AND NOT @extschema@._inbox_may_use_ring(s.ordering, s.was_stream),
+                m.state || ' without a claim'),
+            (m.state IN ('WAITING', 'READY', 'INCOMING') AND c.processed_at IS NOT NULL, m.state || ', but processed'),
+            (m.state = 'SKIPPED' AND c.kind IS NOT NULL AND c.processed_at IS NULL, 'skipped, but not processed'),
+            (c.sequence_instance_id <> m.sequence_instance_id, 'claimed for another instance'),
+            (m.state IN ('WAITING', 'INCOMING') AND i.id IS NULL, m.state || ' without an instance'),
+            (m.state = 'WAITING' AND i.state <> 'OPEN' AND (
+                s.ordering = 'arrival' OR i.state = 'CLOSED' AND NOT i.closed_by_operator
+                OR (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id) IS NULL),
+                'waits in an instance that has ended'),
+            (m.state IN ('READY', 'INCOMING') AND m.next_attempt_at IS NULL AND (m.state = 'INCOMING' OR i.id IS NULL
+                OR m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = i.id)),
+                m.state || ', but inbox_next() cannot find it')
+        ) AS p (is_true, problem)
+        WHERE p.is_true;
+    FOR instance IN
+        SELECT i.* FROM @extschema@.sequence_instance i
+        WHERE i.id IN (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.state = 'WAITING')
+    LOOP
+        SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = instance.name;
+        overdue := @extschema@._inbox_releasable(declared, instance, false);
+        RETURN QUERY
+            SELECT 'waits, although ' || CASE declared.ordering
+                WHEN 'arrival' THEN 'it is the first in line'
+                WHEN 'conditions' THEN 'its predecessors have passed'
+                ELSE 'it is next'
+            END, m.message_type, m.idempotence_id, m.sequence_instance_id
+            FROM @extschema@.sequenced_message m WHERE m.id = ANY (overdue) AND m.state = 'WAITING';
+    END LOOP;
+    RETURN QUERY SELECT p.problem, @extschema@._inbox_type_of(p.consumer), p.message_id, NULL::bigint
+        FROM @extschema@._inbox_ring_problems() AS p;
+END $$;
+
+-- Each statement has its own snapshot, because the function is volatile.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_check()
+RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    suspects text[] := ARRAY(SELECT s::text FROM @extschema@._inbox_suspects() AS s);
+BEGIN
+    IF suspects <> '{}' THEN
+        RETURN QUERY SELECT s.* FROM @extschema@._inbox_suspects() AS s WHERE s::text = ANY (suspects);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_check IS
+    'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the '
+    'tables';
+-- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
+-- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
+--
+-- Each one has the arguments and the result of its text version, which a test checks. A uuid has no default, so that a
+-- call without it is not ambiguous.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id uuid, attributes jsonb) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_annotate(consumer, message_id::text, attributes);
+COMMENT ON FUNCTION @extschema@.inbox_annotate(text, uuid, jsonb) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_claim(message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, uuid, bigint) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL)
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position");
+COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
+RETURNS TABLE (
+    kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
+    attempts integer, last_error text)
+LANGUAGE sql STABLE ROWS 2 BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_lookup(id1, id2::text);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_lookup(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_postpone(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    delay interval DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_postpone(
+    consumer, id::text, context::text, payload, delay, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_postpone(text, uuid, uuid, bytea, interval, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_put(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_put(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_put(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id text, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
+    message_type text, idempotence_id uuid, context_id uuid, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
+    OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
+LANGUAGE sql BEGIN ATOMIC
+    SELECT * FROM @extschema@.inbox_receive(
+        message_type, idempotence_id::text, context_id::text, payload, message_key, headers, "position", wait);
+END;
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, uuid, uuid, bytea, bytea, jsonb, bigint, boolean) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id, context::text, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, text, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context, payload, error, type, "position", message_key, headers, payload_text, max_attempts,
+    backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, text, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_record_failure(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    error text DEFAULT NULL, type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL,
+    headers jsonb DEFAULT NULL, payload_text text DEFAULT @extschema@._inbox_no_payload_text(),
+    max_attempts integer DEFAULT 10, backoff interval DEFAULT '10 seconds', sqlstate text DEFAULT NULL)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_record_failure(
+    consumer, id::text, context::text, payload, error, type, "position", message_key, headers, payload_text,
+    max_attempts, backoff, sqlstate);
+COMMENT ON FUNCTION @extschema@.inbox_record_failure(
+    text, uuid, uuid, bytea, text, text, bigint, bytea, jsonb, text, integer, interval, text) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_release(consumer text, message_id uuid) RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_release(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_release(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_sequence(sequence_name text, context_id uuid) RETURNS bigint
+LANGUAGE sql RETURN @extschema@.inbox_sequence(sequence_name, context_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_sequence(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id text, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context text DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
+    consumer text, id uuid, context uuid, payload bytea DEFAULT @extschema@._inbox_no_payload(), type text DEFAULT NULL,
+    "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_take(
+    consumer, id::text, context::text, payload, type, "position", message_key, headers, payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_take(text, uuid, uuid, bytea, text, bigint, bytea, jsonb, text) IS
+    'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(consumer text, message_id uuid) RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(consumer, message_id::text);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid) IS 'the same for a uuid';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_try_claim(
+    message_type text, idempotence_id uuid, sequence_instance_id bigint)
+RETURNS text
+LANGUAGE sql RETURN @extschema@.inbox_try_claim(message_type, idempotence_id::text, sequence_instance_id);
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, uuid, bigint) IS 'the same for a uuid';
+-- Comments on the functions that each edition defines in its own way.
+
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text) IS
+    'claims a message for a plain consumer in this transaction; false: it is a duplicate';
+COMMENT ON FUNCTION @extschema@.inbox_claim(text, text, bigint) IS
+    'claims a message for a sequence instance, without regard to the order; false: it is a duplicate';
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text) IS
+    'claims a message for a plain consumer without waiting: claimed, duplicate or in_flight';
+COMMENT ON FUNCTION @extschema@.inbox_try_claim(text, text, bigint) IS
+    'claims a message for a sequence instance without waiting: claimed, duplicate or in_flight';
+COMMENT ON FUNCTION @extschema@.inbox_claim_batch IS
+    'claims many messages for a plain consumer; returns one value for each id, in the same order';
+COMMENT ON FUNCTION @extschema@.inbox_receive(text, text, text, bytea, bytea, jsonb, bigint, boolean) IS
+    'receives a message of a declared sequence; the decision is process, buffered, duplicate, direct, rejected or '
+    'in_flight';
+COMMENT ON FUNCTION @extschema@.inbox_take(text, text, text, bytea, text, bigint, bytea, jsonb, text) IS
+    'true: run the handler in this transaction, then call inbox_done(); false: the message is a duplicate, or stored '
+    'for later';
+COMMENT ON FUNCTION @extschema@.inbox_done IS
+    'says that the handler has succeeded, so that the transaction of inbox_take() can commit';
+-- The background worker.
+-- Access: operator.
+
+INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
+
+-- Does one batch of housekeeping for the background worker. Returns whether there is more to do. In the first three
+-- rounds after the installation, does nothing: a dump may be in the middle of being restored, table by table.
+-- Takes the locks of inbox_housekeeping(), and that of the worker's status row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_work() RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    now        timestamptz := clock_timestamp();
+    pause      interval := @extschema@._inbox_read_setting('housekeeping_interval');
+    batch_size integer := @extschema@._inbox_read_setting('housekeeping_batch_size');
+    retention  text := @extschema@._inbox_read_parameter('claim_retention');
+    is_due     boolean;
+    more       boolean;
+BEGIN
+    -- "singleton" uses the index. The cost of reading the table would make Postgres compile the query, because
+    -- enable_seqscan is off.
+    SELECT now >= greatest(w.next_run_at, w.installed_at + 3 * pause) INTO is_due
+    FROM @extschema@.inbox_worker_status w WHERE w.singleton;
+    IF NOT FOUND THEN     -- all tables were truncated
+        INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
+    END IF;
+    IF is_due IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    -- The next server may not have this parameter: a standby, or the target of a dump.
+    UPDATE @extschema@.inbox_setting s SET value = retention
+    WHERE s.name = 'claim_retention' AND s.value::interval < retention::interval;
+    SELECT h.more INTO more FROM @extschema@.inbox_housekeeping(batch_size) AS h;
+    UPDATE @extschema@.inbox_worker_status w SET last_run_at = now, failures = 0, next_run_at = NULL WHERE w.singleton;
+    RETURN more;
+END $$;
+
+-- Stores an error of the background worker. The pause before the next attempt doubles with each failure, up to an hour.
+-- Takes the lock of the worker's status row.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_note_worker_error(error text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    now   timestamptz := clock_timestamp();
+    pause interval := @extschema@._inbox_read_setting('housekeeping_interval');
+BEGIN
+    UPDATE @extschema@.inbox_worker_status w SET
+        last_run_at = now,
+        last_error = left(error, 2000),
+        last_error_at = now,
+        failures = w.failures + 1,
+        next_run_at = now + greatest(pause, least(pause * power(2, least(w.failures, 20)), interval '1 hour'))
+    WHERE w.singleton;
+END $$;
+-- What pg_dump saves of the extension: all tables, except the filter and the status of housekeeping.
+
+-- The dump condition of a table that housekeeping truncates. Returns true, or makes the dump fail if the table was
+-- emptied after its snapshot although the dump needs the claims. Housekeeping waits for the snapshots that it can see,
+-- but not every standby reports them.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_check_dump(claims regclass) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    has_rows   boolean;
+    claimed_to timestamptz;     -- of the claims that the snapshot has in no other table
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = claims AND c.relfilenode <> pg_relation_filenode(c.oid)) THEN
+        RETURN true;
+    END IF;
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s)', claims) INTO has_rows;     -- VACUUM FULL keeps them
+    SELECT t.claimed_to INTO claimed_to
+    FROM (
+        SELECT 'inbox_packed_' || r.id, r.claimed_to FROM @extschema@.inbox_claim_run r WHERE r.state <> 'REPLACED'
+        UNION ALL
+        SELECT 'inbox_claim_' || (r.generation + v.ahead) % 3, v.sealed_at
+        FROM (SELECT o.* FROM @extschema@.inbox_claim_ring o ORDER BY o.generation DESC LIMIT 1) AS r
+        CROSS JOIN LATERAL (
+            VALUES (0, now()), (1, CASE WHEN r.packed_at IS NULL THEN r.oldest_sealed_at END), (2, r.sealed_at))
+            AS v (ahead, sealed_at)) AS t (name, claimed_to)
+    WHERE ('@extschema@.' || t.name)::regclass = claims;
+    IF NOT has_rows AND claimed_to > clock_timestamp() - @extschema@._inbox_ring_retention() THEN
+        RAISE serialization_failure USING
+            MESSAGE = format('claim table %s was truncated or rewritten after the snapshot of this dump', claims),
+            DETAIL = 'The dump would lack claims.',
+            HINT = 'Dump again. On a standby, set hot_standby_feedback = on.';
+    END IF;
+    RETURN true;
+END $$;
+
+SELECT pg_extension_config_dump('@extschema@.inbox_claim_ring', 'WHERE generation > 0');
+DO $$
+DECLARE
+    name   text;
+    claims regclass;
+BEGIN
+    FOREACH name IN ARRAY '{inbox_setting, inbox_paused_consumer, sequence_type, sequence_message_type,
+        sequence_former_type, sequence_instance, sequence_instance_id_seq, sequential_inbox_idempotence,
+        sequenced_message, sequenced_message_id_seq, inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'::text[]
+    LOOP
+        PERFORM pg_extension_config_dump(('@extschema@.' || name)::regclass, '');
+    END LOOP;
+    FOR claims IN SELECT t FROM @extschema@._inbox_ring_tables() AS t WHERE t::text ~ '[0-9]$' LOOP
+        PERFORM pg_extension_config_dump(claims, format('WHERE @extschema@._inbox_check_dump(%L)', claims));
+    END LOOP;
+END $$;
+-- Statistics: what the functions have returned since the server started, counted in shared memory.
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_counters(missing_ok boolean DEFAULT false) RETURNS TABLE (
+    kind text,
+    name text,
+    claimed bigint,
+    duplicate bigint,
+    in_flight bigint,
+    waited bigint,
+    wait_time double precision,
+    received_process bigint,
+    received_buffered bigint,
+    received_duplicate bigint,
+    received_direct bigint,
+    received_rejected bigint,
+    received_in_flight bigint,
+    released bigint,
+    retried bigint,
+    failed bigint,
+    stats_since timestamptz
+)
+    LANGUAGE c STABLE PARALLEL SAFE ROWS 100
+    AS 'MODULE_PATHNAME', 'inbox_stat_counters_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_stat_counters(boolean) IS
+    'returns the rows of inbox_stat; without shared_preload_libraries, raises an error, or returns no row with '
+    'missing_ok';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_stat_reset(all_databases boolean DEFAULT false) RETURNS void
+    LANGUAGE c VOLATILE PARALLEL UNSAFE
+    AS 'MODULE_PATHNAME', 'inbox_stat_reset_wrapper';
+COMMENT ON FUNCTION @extschema@.inbox_stat_reset(boolean) IS
+    'sets the counters of this database, or of all databases, to zero';
+
+CREATE OR REPLACE VIEW @extschema@.inbox_stat AS
+    SELECT * FROM @extschema@.inbox_stat_counters();
+COMMENT ON VIEW @extschema@.inbox_stat IS
+    'What the functions have returned since the server started, by consumer and message type; needs '
+    'shared_preload_libraries';
+SELECT @extschema@._inbox_comment_columns('inbox_stat', NULL,
+    'kind', 'consumer, sequence, or others: all further names of all databases',
+    'name', 'the consumer, or the message type',
+    'claimed', 'claims that were won',
+    'duplicate', 'claims of duplicates',
+    'in_flight', 'messages for which inbox_try_claim() returned in_flight',
+    'waited', 'messages that had to wait for another transaction',
+    'wait_time', 'how long they waited, in milliseconds',
+    'received_process', 'messages for which inbox_receive() returned process',
+    'received_buffered', 'messages for which inbox_receive() returned buffered',
+    'received_duplicate', 'messages for which inbox_receive() returned duplicate',
+    'received_direct', 'messages for which inbox_receive() returned direct',
+    'received_rejected', 'messages for which inbox_receive() returned rejected',
+    'received_in_flight', 'messages for which inbox_receive() returned in_flight',
+    'released', 'messages that inbox_next() handed out',
+    'retried', 'those of them that had failed before',
+    'failed', 'failures that were recorded',
+    'stats_since', 'since when this row counts');
+-- The metrics that only the library knows: its version, and its counters in shared memory.
+-- Access: monitor.
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_library_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    PERFORM @extschema@._inbox_read_parameter('preloaded');     -- loads the library, which defines its version
+    RETURN QUERY
+        SELECT 'sequential_inbox_info',
+            jsonb_build_object('extension', e.extversion, 'library', current_setting('sequential_inbox.version', true)),
+            1
+        FROM pg_extension e WHERE e.extname = 'sequential_inbox'
+        UNION ALL
+        SELECT x.metric,
+            jsonb_strip_nulls(
+                jsonb_build_object(CASE c.kind WHEN 'consumer' THEN 'consumer' ELSE 'message_type' END, c.name))
+                    || x.label,
+            x.value
+        FROM @extschema@.inbox_stat_counters(missing_ok => true) c
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_claim_answers_total', '{"answer": "claimed"}'::jsonb, c.claimed::double precision),
+            ('sequential_inbox_claim_answers_total', '{"answer": "duplicate"}', c.duplicate),
+            ('sequential_inbox_claim_answers_total', '{"answer": "in_flight"}', c.in_flight),
+            ('sequential_inbox_waits_total', '{}', c.waited),
+            ('sequential_inbox_wait_seconds_total', '{}', c.wait_time / 1000),
+            ('sequential_inbox_received_total', '{"decision": "process"}', c.received_process),
+            ('sequential_inbox_received_total', '{"decision": "buffered"}', c.received_buffered),
+            ('sequential_inbox_received_total', '{"decision": "duplicate"}', c.received_duplicate),
+            ('sequential_inbox_received_total', '{"decision": "direct"}', c.received_direct),
+            ('sequential_inbox_received_total', '{"decision": "rejected"}', c.received_rejected),
+            ('sequential_inbox_received_total', '{"decision": "in_flight"}', c.received_in_flight),
+            ('sequential_inbox_released_total', '{}', c.released),
+            ('sequential_inbox_retried_total', '{}', c.retried),
+            ('sequential_inbox_failures_total', '{}', c.failed)) x (metric, label, value)
+        -- A plain consumer receives nothing.
+        WHERE c.kind <> 'consumer'
+           OR x.metric <> 'sequential_inbox_received_total';
+END $$;
+-- Metrics for exporters, one row for each sample. Each source of samples has a function. That of the library is in
+-- extension/metrics.sql, with a twin in standalone/metrics.sql.
+-- Access: monitor.
+
+-- Reads all stored messages once. What a worker has polled counts as ready or waiting, but not towards their ages, and
+-- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    RETURN QUERY
+        WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
+            SELECT m.kind, m.name, m.message_type, m.status, count(*),
+                min(greatest(m.next_attempt_at, m.state_changed_at)) FILTER (
+                    WHERE coalesce(m.leased_until, m.lease_expired_at) IS NULL AND (
+                        m.status NOT IN ('ready', 'overdue') OR NOT EXISTS (
+                            SELECT FROM @extschema@.sequenced_message l
+                            WHERE l.sequence_instance_id = m.sequence_instance_id AND l.leased_until IS NOT NULL
+                              AND (l.state = 'READY') IS TRUE))),
+                min(m.lease_expired_at)
+            FROM @extschema@.inbox_messages m
+            GROUP BY 1, 2, 3, 4
+            UNION ALL
+            -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
+            -- name.
+            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL
+            FROM @extschema@.sequence_type s
+            LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
+            CROSS JOIN (VALUES ('waiting'), ('ready')) AS v (status)
+        ),
+        named AS (
+            SELECT s.*, n.state, n.count_metric, n.age_metric
+            FROM stored s
+            JOIN (VALUES
+                ('waiting', 'waiting', 'sequential_inbox_messages', 'sequential_inbox_oldest_waiting_seconds'),
+                ('ready', 'ready', 'sequential_inbox_messages', 'sequential_inbox_oldest_ready_seconds'),
+                ('retry', NULL, 'sequential_inbox_scheduled_retries', 'sequential_inbox_oldest_overdue_seconds'),
+                ('overdue', NULL, 'sequential_inbox_scheduled_retries', 'sequential_inbox_oldest_overdue_seconds'),
+                ('dead', NULL, 'sequential_inbox_dead_letters', NULL)) AS n (status, state, count_metric, age_metric)
+                ON n.status = s.status
+        )
+        SELECT n.count_metric,
+            jsonb_strip_nulls(jsonb_build_object(
+                n.kind, n.name, 'message_type', CASE n.kind WHEN 'sequence' THEN n.type END, 'state', n.state)),
+            sum(n.messages)::double precision
+        FROM named n
+        GROUP BY 1, 2
+        UNION ALL
+        SELECT v.metric, jsonb_build_object(n.kind, n.name),
+            greatest(date_part('epoch', statement_timestamp() - min(v.since)), 0)
+        FROM named n
+        CROSS JOIN LATERAL (VALUES
+            (n.age_metric, n.since),
+            ('sequential_inbox_oldest_expired_lease_seconds', n.expired_at)) AS v (metric, since)
+        WHERE n.age_metric IS NOT NULL
+        GROUP BY 1, 2
+        UNION
+        -- The labels are those of the ages, so that an alert can match them. A sequence can have plain messages, too.
+        SELECT 'sequential_inbox_paused_seconds', jsonb_build_object(coalesce(s.kind, 'consumer'), p.consumer),
+            greatest(date_part('epoch', statement_timestamp() - p.paused_at), 0)
+        FROM @extschema@.inbox_paused_consumer p
+        LEFT JOIN stored s ON s.name = p.consumer;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instance_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    RETURN QUERY
+        SELECT v.metric, jsonb_build_object('sequence', s.name), (
+            SELECT count(*)::double precision FROM @extschema@.sequence_instance i
+            WHERE i.name = s.name AND i.state = v.state AND i.retain_until <= v.until)
+        FROM @extschema@.sequence_type s
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_instances_open', 'OPEN', 'infinity'),
+            ('sequential_inbox_instances_expiring', 'OPEN', statement_timestamp() + s.retention * 0.25),
+            ('sequential_inbox_instances_expired', 'EXPIRED', 'infinity')) AS v (metric, state, until);
+END $$;
+
+-- Estimates the number of claims. Citus cannot join the catalog with a distributed table, so the runs are read first.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    runs   integer[];
+    packed double precision;
+BEGIN
+    SELECT array_agg(r.id), sum(r.claims) INTO runs, packed FROM @extschema@.inbox_claim_run r;
+    RETURN QUERY
+        SELECT v.metric, jsonb_build_object('table', t.name), v.value
+        FROM (
+            -- A crash resets the number of live rows. The estimate from the size survives it.
+            SELECT c.relname::text,
+                greatest(pg_stat_get_live_tuples(c.oid), round(c.reltuples / nullif(c.relpages, 0)
+                    * pg_relation_size(c.oid) / current_setting('block_size')::integer)),
+                pg_total_relation_size(c.oid)
+            FROM pg_class c
+            WHERE c.oid = ANY (
+                ARRAY['@extschema@.inbox_claim_0', '@extschema@.inbox_claim_1', '@extschema@.inbox_claim_2',
+                '@extschema@.sequential_inbox_idempotence']::regclass[])
+            UNION ALL
+            SELECT 'packed', packed, sum(pg_total_relation_size('@extschema@.inbox_packed_' || r.id))
+            FROM unnest(runs) AS r (id)
+            HAVING packed > 0) AS t (name, claims, bytes)
+        CROSS JOIN LATERAL (VALUES
+            ('sequential_inbox_claim_table_rows', t.claims),
+            ('sequential_inbox_claim_table_bytes', t.bytes)) AS v (metric, value);
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_status_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    status record;
+BEGIN
+    SELECT s.preloaded, s.rotations, s.next_rotation_at, s.last_housekeeping_at, s.last_error_at, s.failures INTO status
+    FROM @extschema@.inbox_settings s;
+    RETURN QUERY
+        SELECT v.metric, '{}'::jsonb, v.value
+        FROM (VALUES
+            ('sequential_inbox_library_preloaded', status.preloaded::integer),
+            ('sequential_inbox_rotations_total', status.rotations),
+            ('sequential_inbox_next_rotation_seconds',
+                coalesce(date_part('epoch', status.next_rotation_at - statement_timestamp()), 0)),
+            ('sequential_inbox_housekeeping_last_run_timestamp_seconds',
+                date_part('epoch', status.last_housekeeping_at)),
+            ('sequential_inbox_housekeeping_last_error_timestamp_seconds', date_part('epoch', status.last_error_at)),
+            ('sequential_inbox_housekeeping_failures', coalesce(status.failures, 0))) AS v (metric, value)
+        WHERE v.value IS NOT NULL;
+END $$;
+
+-- What keeps VACUUM from removing the rows of processed messages, which polls must then step over. The age is in
+-- transactions, because a monitor may not see when those of other roles began, and a slot does not know it. A write
+-- transaction in any database counts, because each new snapshot goes back to it. VACUUM itself holds nothing back.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_snapshot_samples()
+RETURNS TABLE (metric text, labels jsonb, value double precision)
+LANGUAGE plpgsql STABLE ROWS 4 SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'sequential_inbox_snapshot_age_transactions', jsonb_build_object('holder', h.holder),
+            greatest(h.age, 0)::double precision
+        FROM (VALUES
+            ('session', (
+                SELECT max(greatest(
+                    age(a.backend_xid), CASE a.datname WHEN current_database() THEN age(a.backend_xmin) END))
+                FROM pg_stat_activity a
+                WHERE a.pid <> pg_backend_pid() AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v))),
+            ('standby', (SELECT max(age(r.backend_xmin)) FROM pg_stat_replication r)),
+            ('slot', (SELECT max(age(s.xmin)) FROM pg_replication_slots s)),
+            ('prepared', (SELECT max(age(p.transaction)) FROM pg_prepared_xacts p))) AS h (holder, age);
+END $$;
+
+-- There is no SET clause, so that Postgres inlines the body: a query for one metric then calls only its source. The
+-- scan of a function keeps its rows, so a query for all metrics calls each source once.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_metrics()
+RETURNS TABLE (name text, type text, unit text, help text, labels jsonb, value double precision)
+LANGUAGE sql STABLE PARALLEL UNSAFE ROWS 100
+BEGIN ATOMIC
+    SELECT m.name, m.type, m.unit, m.help, s.labels, s.value
+    FROM (VALUES
+        (1, 'library', 'sequential_inbox_info', 'info', '',
+            'Version of the SQL objects, and of the library if there is one.'),
+        (2, 'status', 'sequential_inbox_library_preloaded', 'gauge', '',
+            'Whether the library is in shared_preload_libraries.'),
+        (3, 'message', 'sequential_inbox_messages', 'gauge', '', 'Messages that are waiting or ready.'),
+        (4, 'message', 'sequential_inbox_oldest_waiting_seconds', 'gauge', 'seconds',
+            'How long the oldest waiting message has waited; 0 if there is none.'),
+        (5, 'message', 'sequential_inbox_oldest_ready_seconds', 'gauge', 'seconds',
+            'How long the oldest ready message has waited for inbox_poll; 0 if none has.'),
+        (6, 'message', 'sequential_inbox_dead_letters', 'gauge', '', 'Failed messages that nothing will retry.'),
+        (7, 'message', 'sequential_inbox_scheduled_retries', 'gauge', '', 'Failed messages that will be retried.'),
+        (8, 'message', 'sequential_inbox_oldest_overdue_seconds', 'gauge', 'seconds',
+            'How long the oldest retry that is due has not been fetched; 0 if none is due.'),
+        (9, 'instance', 'sequential_inbox_instances_open', 'gauge', '', 'Open sequence instances.'),
+        (10, 'instance', 'sequential_inbox_instances_expiring', 'gauge', '',
+            'Open sequence instances that have used three quarters of their retention.'),
+        (11, 'instance', 'sequential_inbox_instances_expired', 'gauge', '',
+            'Expired sequence instances that are still kept.'),
+        (12, 'claim', 'sequential_inbox_claim_table_rows', 'gauge', '', 'Estimated number of claims in a table.'),
+        (13, 'claim', 'sequential_inbox_claim_table_bytes', 'gauge', 'bytes',
+            'Size of a claim table with its indexes.'),
+        (14, 'status', 'sequential_inbox_rotations_total', 'counter', '', 'Rotations of the claim ring.'),
+        (15, 'status', 'sequential_inbox_next_rotation_seconds', 'gauge', 'seconds',
+            'Time until the next rotation; negative if it is overdue.'),
+        (16, 'status', 'sequential_inbox_housekeeping_last_run_timestamp_seconds', 'gauge', 'seconds',
+            'When housekeeping last ran in this database, in Unix time.'),
+        (17, 'status', 'sequential_inbox_housekeeping_last_error_timestamp_seconds', 'gauge', 'seconds',
+            'When the background worker last failed in this database, in Unix time.'),
+        (18, 'status', 'sequential_inbox_housekeeping_failures', 'gauge', '',
+            'Failures of the background worker in a row.'),
+        (19, 'library', 'sequential_inbox_claim_answers_total', 'counter', '',
+            'Results of inbox_take and inbox_put without a context, and of inbox_claim.'),
+        (20, 'library', 'sequential_inbox_waits_total', 'counter', '',
+            'Messages that had to wait for another transaction.'),
+        (21, 'library', 'sequential_inbox_wait_seconds_total', 'counter', 'seconds',
+            'How long messages waited for another transaction.'),
+        (22, 'library', 'sequential_inbox_received_total', 'counter', '',
+            'Decisions of inbox_take and inbox_put with a context, and of inbox_receive.'),
+        (23, 'library', 'sequential_inbox_released_total', 'counter', '',
+            'Stored messages that inbox_take or inbox_next passed to a handler.'),
+        (24, 'library', 'sequential_inbox_retried_total', 'counter', '',
+            'Stored messages that were passed to a handler after a failure.'),
+        (25, 'library', 'sequential_inbox_failures_total', 'counter', '',
+            'Failures that inbox_record_failure or inbox_fail recorded.'),
+        (26, 'message', 'sequential_inbox_oldest_expired_lease_seconds', 'gauge', 'seconds',
+            'How long ago the oldest lease of a stored message expired; 0 if none has.'),
+        (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
+            'How long a consumer has been paused; no sample unless it is.'),
+        (28, 'snapshot', 'sequential_inbox_snapshot_age_transactions', 'gauge', 'transactions',
+            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.')
+    ) AS m (place, source, name, type, unit, help)
+    JOIN LATERAL (
+        SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'
+        UNION ALL SELECT * FROM @extschema@._inbox_instance_samples() WHERE m.source = 'instance'
+        UNION ALL SELECT * FROM @extschema@._inbox_claim_samples() WHERE m.source = 'claim'
+        UNION ALL SELECT * FROM @extschema@._inbox_status_samples() WHERE m.source = 'status'
+        UNION ALL SELECT * FROM @extschema@._inbox_snapshot_samples() WHERE m.source = 'snapshot'
+        UNION ALL SELECT * FROM @extschema@._inbox_library_samples() WHERE m.source = 'library'
+    ) AS s ON s.metric = m.name
+    ORDER BY m.place, s.labels;
+END;
+COMMENT ON FUNCTION @extschema@.inbox_metrics() IS
+    'returns metrics for an exporter, with names and labels that follow the conventions of OpenMetrics';
+-- What programs for older versions still use. CONTRIBUTING.md explains how to retire something.
+
+CREATE OR REPLACE VIEW @extschema@.buffered_message AS
+SELECT m.id AS message_id, m.payload, m.message_key, m.headers, m.created_at AS buffered_at
+FROM @extschema@.sequenced_message m
+WHERE m.state <> 'SKIPPED' AND num_nonnulls(m.payload, m.message_key, m.headers) > 0;
+COMMENT ON VIEW @extschema@.buffered_message IS 'deprecated: use sequenced_message, which has these columns';
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_status()
+RETURNS TABLE (preloaded boolean, housekeeping boolean, housekeeping_interval interval, housekeeping_batch_size integer,
+    housekeeping_databases text[], claim_retention interval, dead_letter_retention interval,
+    rotation_lock_timeout interval,
+    notify boolean, next_rotation_at timestamptz)
+LANGUAGE sql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+    SELECT s.preloaded, s.housekeeping, s.housekeeping_interval, s.housekeeping_batch_size, s.housekeeping_databases,
+        s.claim_retention, s.dead_letter_retention, s.rotation_lock_timeout, s.notify, s.next_rotation_at
+    FROM @extschema@.inbox_settings s $$;
+COMMENT ON FUNCTION @extschema@.inbox_status IS 'deprecated: use the view inbox_settings';
+-- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
+-- Takes the exclusive lock of each table that it empties.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+BEGIN
+    -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
+    IF NOT pg_has_role(
+        (SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE')
+    THEN
+        RAISE insufficient_privilege USING
+            MESSAGE = 'only the owner of the inbox can reset it',
+            DETAIL = 'A reset deletes all claims and stored messages.',
+            HINT = 'In tests, connect as the role that has installed the inbox.';
+    END IF;
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: regclass has quoted the names
+    EXECUTE (
+        SELECT 'TRUNCATE ' || string_agg(to_regclass('@extschema@.' || r.name)::text, ', ')
+        FROM @extschema@._inbox_relations() r WHERE r.holds = 'state');
+    INSERT INTO @extschema@.inbox_claim_ring (generation, sealed_at, oldest_sealed_at)
+    VALUES (0, '-infinity', '-infinity');
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_reset() IS
+    'for tests: forgets all claims, messages and sequence instances, and keeps declarations, settings and privileges';
+-- Access. The functions run with the privileges of their caller, and PUBLIC can only call inbox_done().
+
+-- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new
+-- name.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text)
+RETURNS TABLE (privilege text, target text, added_with text)
+LANGUAGE sql STABLE AS $$
+    SELECT concat(coalesce(r.privilege, 'EXECUTE'), ' (' || quote_ident(r.column_name) || ')'), o.target,
+        coalesce(r.added_with, concat(o.name, '.' || r.column_name))
+    FROM @extschema@._inbox_objects() o
+    LEFT JOIN @extschema@._inbox_relation_privileges() r ON r.name = o.name AND o.catalog = 'pg_class'::regclass
+    WHERE coalesce(o.access, r.access) IN ($1, 'any')
+        OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    access    text COLLATE "default" := inbox_grant.access;
+    role      regrole;
+    privilege text COLLATE "default";
+BEGIN
+    PERFORM @extschema@._inbox_check_text('role_name', role_name::text, 63);
+    PERFORM @extschema@._inbox_check_text('access', access, 1000);
+    role := quote_ident(role_name);     -- raises 42704 for an unknown role, and for "public"
+    IF access NOT IN ('consumer', 'operator', 'monitor') THEN
+        PERFORM @extschema@._inbox_raise_invalid(
+            format('access is not valid: "%s"', @extschema@._inbox_shorten(access)),
+            'An access is a set of privileges.', 'Use ''consumer'', ''operator'' or ''monitor''.');
+    END IF;
+
+    -- A role can be a consumer and a monitor. But an operator that becomes one of them must lose the rest.
+    IF access <> 'operator' AND EXISTS (
+        SELECT FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
+        WHERE p.oid = '@extschema@.inbox_skip(bigint)'::regprocedure AND a.grantee = role AND a.grantee <> p.proowner)
+    THEN
+        FOREACH privilege IN ARRAY ARRAY(
+            SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges('operator') p) LOOP
+            EXECUTE format('REVOKE %s FROM %s', privilege, role);
+        END LOOP;
+        RAISE NOTICE 'role % is now a %, and no longer an operator', role, access USING
+            HINT = 'The access ''operator'' includes the other two. Grant it again to undo this.';
+    END IF;
+    FOREACH privilege IN ARRAY ARRAY(
+        SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
+        EXECUTE format('GRANT %s TO %s', privilege, role);
+    END LOOP;
+    -- Everybody can use the schema public. A grant on it would outlive the inbox and prevent DROP ROLE.
+    IF NOT has_schema_privilege(role_name, @extschema@._inbox_schema(), 'USAGE') THEN
+        EXECUTE format('GRANT USAGE ON SCHEMA %s TO %s', @extschema@._inbox_schema(), role);
+    END IF;
+END $$;
+COMMENT ON FUNCTION @extschema@.inbox_grant IS 'grants a role what its access needs: consumer, operator or monitor';
+-- Runs a statement as if no script of an extension were running. Otherwise, each GRANT and REVOKE saves all privileges
+-- of its object as initial ones, which pg_dump leaves out.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_run_outside_script(statement cstring) RETURNS void
+LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'inbox_run_outside_script_5_wrapper';
+-- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
+
+-- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script
+-- has dropped.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_former_objects()
+RETURNS TABLE (catalog oid, id oid, name name, column_name name, owner oid, acl aclitem[])
+LANGUAGE sql STABLE AS $$
+    SELECT s.catalog, s.id, s.name, s.column_name, s.owner, nullif(s.acl, '{}')::aclitem[]
+    FROM jsonb_to_recordset(current_setting('inbox_install.snapshot')::jsonb)
+        AS s (catalog oid, id oid, name name, column_name name, owner oid, acl text)
+    WHERE (s.catalog, s.id) IN (SELECT o.catalog, o.id FROM @extschema@._inbox_objects() o)
+       OR pg_describe_object(s.catalog, s.id, 0) IS NULL
+$$;
+
+-- What others than the owner may do now.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grants()
+RETURNS TABLE (grantee oid, privilege text, target text, is_grantable boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT a.grantee, concat(a.privilege_type, ' (' || quote_ident(l.column_name) || ')'), o.target, a.is_grantable
+    FROM @extschema@._inbox_objects() o
+    CROSS JOIN LATERAL (
+        SELECT NULL::name, coalesce(o.acl, CASE o.catalog WHEN 'pg_proc'::regclass THEN acldefault('f', o.owner) END)
+        UNION ALL
+        SELECT t.attname, t.attacl FROM pg_attribute t
+        WHERE o.catalog = 'pg_class'::regclass AND t.attrelid = o.id AND NOT t.attisdropped) AS l (column_name, acl)
+    CROSS JOIN aclexplode(l.acl) AS a
+    WHERE a.grantee <> o.owner
+$$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grantee(id oid) RETURNS text
+LANGUAGE sql STABLE RETURN CASE id WHEN 0 THEN 'PUBLIC' ELSE id::regrole::text END;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_grant_statement(
+    grantee oid, privilege text, target text, is_grantable boolean)
+RETURNS text
+LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
+    privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
+
+-- The GRANT statements that extend the rights of each role to what this script has created.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
+LANGUAGE sql STABLE SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+    WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
+    object AS MATERIALIZED (SELECT * FROM @extschema@._inbox_objects()),
+    had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
+        SELECT a.grantee, a.privilege_type, f.name, a.is_grantable FROM former f CROSS JOIN aclexplode(f.acl) AS a
+        WHERE a.grantee <> f.owner AND f.column_name IS NULL AND (a.grantee, f.name) <> (0, 'inbox_done')),
+    -- Three privileges of every version show an access, so a single extra grant does not.
+    had_access AS MATERIALIZED (
+        SELECT h.grantee, m.access, bool_and(h.is_grantable) AS is_grantable
+        FROM (VALUES
+            ('consumer', 'EXECUTE', '{inbox_claim, inbox_receive}'::name[]),
+            ('consumer', 'INSERT', '{inbox_claim_0}'),
+            ('consumer', 'INSERT', '{sequenced_message}'),
+            ('monitor', 'EXECUTE', '{inbox_check, inbox_status, inbox_metrics}'),
+            ('monitor', 'SELECT', '{inbox_dead_letters}'),
+            ('monitor', 'SELECT', '{inbox_sequences}'),
+            ('operator', 'EXECUTE', '{inbox_retry}'),
+            ('operator', 'EXECUTE', '{inbox_housekeeping}'),
+            ('operator', 'TRUNCATE', '{inbox_claim_0}')) AS m (access, privilege, any_of)
+        JOIN had h ON h.privilege = m.privilege AND h.name = ANY (m.any_of)
+        GROUP BY h.grantee, m.access
+        HAVING count(DISTINCT m.any_of) = 3),
+    -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
+    known (name) AS (
+        SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
+    -- Each new privilege, and the older object that it serves. Without one, the role must have read all relations.
+    added (privilege, name, serves) AS (
+        SELECT r.privilege, r.name, CASE
+            WHEN r.privilege = 'SELECT' AND r.access <> 'any' THEN NULL
+            WHEN r.access = 'operator' AND r.privilege <> 'TRUNCATE' THEN 'sequence_type'
+            ELSE 'inbox_claim_0'
+        END
+        FROM @extschema@._inbox_relation_privileges() r
+        WHERE r.column_name IS NULL AND coalesce(r.added_with, r.name) NOT IN (SELECT k.name FROM known k)
+        UNION ALL
+        SELECT 'EXECUTE', v.* FROM (VALUES ('inbox_postpone', 'inbox_record_failure'),
+            ('inbox_pause', 'inbox_declare_sequence'), ('inbox_resume', 'inbox_declare_sequence')) AS v (name, serves)
+        WHERE v.name NOT IN (SELECT k.name FROM known k)),
+    reader AS (
+        SELECT h.grantee, bool_and(h.is_grantable) AS is_grantable FROM had h WHERE h.privilege = 'SELECT'
+        GROUP BY h.grantee
+        HAVING array_agg(h.name) @> ARRAY(
+            SELECT o.name FROM object o JOIN known k ON k.name = o.name WHERE o.kind IN ('TABLE', 'VIEW'))),
+    -- A role that could run internal functions needs those behind each public function that it may call.
+    insider AS (
+        SELECT h.grantee, h.is_grantable FROM had h JOIN object o ON o.name = h.name AND o.is_internal
+        UNION
+        SELECT a.grantee, a.is_grantable FROM had_access a),
+    caller AS (
+        SELECT h.grantee, o.access, bool_and(h.is_grantable AND i.is_grantable) AS is_grantable
+        FROM had h
+        JOIN object o ON o.name = h.name AND NOT o.is_internal AND h.privilege = 'EXECUTE'
+        JOIN insider i ON i.grantee = h.grantee
+        GROUP BY h.grantee, o.access)
+    SELECT @extschema@._inbox_grant_statement(m.grantee, m.privilege, m.target, m.is_grantable)
+    FROM (
+        -- An object that was created again, or a new overload, has the privileges that its name had.
+        SELECT h.grantee, h.privilege, o.target, h.is_grantable
+        FROM had h JOIN object o ON o.name = h.name
+        WHERE (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM former f)
+        UNION
+        SELECT a.grantee, p.privilege, p.target, a.is_grantable
+        FROM had_access a CROSS JOIN @extschema@._inbox_privileges(a.access) p
+        WHERE p.added_with NOT IN (SELECT k.name FROM known k)
+        UNION
+        SELECT h.grantee, a.privilege, o.target, h.is_grantable
+        FROM added a JOIN object o ON o.name = a.name JOIN had h ON h.name = a.serves AND h.privilege = a.privilege
+        UNION
+        SELECT r.grantee, a.privilege, o.target, r.is_grantable
+        FROM added a JOIN object o ON o.name = a.name JOIN reader r ON a.serves IS NULL
+        UNION
+        -- A handler may have switched to any role. This function only ends the commit guard of its own transaction.
+        SELECT 0, 'EXECUTE', o.target, false FROM object o WHERE o.name = 'inbox_done'
+        UNION
+        SELECT c.grantee, 'EXECUTE', o.target, c.is_grantable
+        FROM caller c JOIN object o ON o.is_internal AND o.access IN (c.access, 'any')
+        EXCEPT
+        SELECT * FROM @extschema@._inbox_grants()) AS m
+$$;
+
+-- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default
+-- privileges say. So is a function that was restored without its privileges.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    statement text;
+BEGIN
+    PERFORM 'PRAGMA:disable:security_warnings';     -- for plpgsql_check: Postgres has quoted the names
+    FOR statement IN
+        SELECT format('REVOKE ALL ON %s FROM %s', g.target,
+            string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', '))
+        FROM @extschema@._inbox_grants() g
+        WHERE @extschema@._inbox_grantee(g.grantee) IN ('PUBLIC', 'anon', 'authenticated') AND g.target IN (
+            SELECT o.target FROM @extschema@._inbox_objects() o
+            WHERE o.acl IS NULL AND o.catalog = 'pg_proc'::regclass
+               OR (o.catalog, o.id) NOT IN (SELECT f.catalog, f.id FROM @extschema@._inbox_former_objects() f))
+        GROUP BY g.target
+    LOOP
+        EXECUTE statement;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_default_privileges() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT
+SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
+DECLARE
+    roles text;
+BEGIN
+    SELECT string_agg(r.name, ', ' ORDER BY r.name) INTO roles
+    FROM (
+        SELECT @extschema@._inbox_grantee(a.grantee)
+        FROM pg_default_acl d CROSS JOIN aclexplode(d.defaclacl) AS a
+        WHERE d.defaclnamespace IN (0, @extschema@._inbox_schema()) AND d.defaclobjtype IN ('r', 'f', 'S')
+          AND d.defaclrole IN (SELECT o.owner FROM @extschema@._inbox_objects() o)
+        INTERSECT
+        SELECT @extschema@._inbox_grantee(g.grantee) FROM @extschema@._inbox_grants() g
+        WHERE g.target IN (
+            SELECT o.target FROM @extschema@._inbox_objects() o WHERE NOT o.is_internal AND o.name <> 'inbox_done')
+    ) AS r (name);
+    IF roles IS NOT NULL THEN
+        RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
+            DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
+            HINT = 'If that is not intended, revoke their privileges: see docs/administration.md#default-privileges.';
+    END IF;
+END $$;
+-- Applies the list of functions, and drops the internal functions of older versions that are not on it.
+DO $$
+DECLARE
+    listed record;
+BEGIN
+    -- Citus has no generic plan for INSERT ... SELECT.
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN
+        FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o JOIN pg_proc p ON p.oid = o.id
+            WHERE o.kind = 'FUNCTION' AND p.prosrc ~ 'INSERT INTO [^;]*SELECT' LOOP
+            EXECUTE format('ALTER %s SET plan_cache_mode TO auto', listed.target);
+        END LOOP;
+    END IF;
+    FOR listed IN SELECT o.* FROM @extschema@._inbox_objects() o
+        WHERE o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim' LOOP
+        EXECUTE format('COMMENT ON %s %s IS %L', listed.kind, listed.identity, 'internal');
+    END LOOP;
+    PERFORM @extschema@._inbox_drop_internals(ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
+END $$;
+-- The privileges of roles must not be initial ones, or a dump would lack them. Default privileges, a move from
+-- inbox.sql and older upgrades make them so. They are revoked inside the script, and granted again outside of it.
+DO $$
+DECLARE
+    -- pg_dump calls the first of these, and that calls the others. They are for PUBLIC, because a backup role has no
+    -- EXECUTE privileges. They show nothing that their caller cannot read without them.
+    for_dumps text[] := ARRAY(
+        SELECT o.target FROM @extschema@._inbox_objects() o
+        WHERE o.name IN (
+            '_inbox_check_dump', '_inbox_read_setting', '_inbox_read_parameter', '_inbox_default_settings',
+            '_inbox_ring_retention', '_inbox_stream_retention', '_inbox_is_stream'));
+    affected  text[];
+    grants    text[];
+    everybody text;
+    target    text;
+BEGIN
+    PERFORM @extschema@._inbox_close_new_objects();
+    affected := for_dumps || ARRAY(
+        SELECT DISTINCT o.target
+        FROM @extschema@._inbox_objects() o
+        JOIN pg_init_privs i ON (i.classoid, i.objoid) = (o.catalog, o.id)
+        JOIN aclexplode(i.initprivs) AS a ON a.grantee <> o.owner);
+    SELECT array_agg(@extschema@._inbox_grant_statement(g.grantee, g.privilege, g.target, g.is_grantable)),
+        string_agg(DISTINCT @extschema@._inbox_grantee(g.grantee), ', ')
+    INTO grants, everybody
+    FROM @extschema@._inbox_grants() g WHERE g.target = ANY (affected);
+    grants := grants || ARRAY(SELECT @extschema@._inbox_missing_grants());
+    FOREACH target IN ARRAY affected LOOP
+        EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', target, coalesce(everybody, 'PUBLIC'));
+    END LOOP;
+    FOREACH target IN ARRAY for_dumps LOOP
+        EXECUTE format('GRANT EXECUTE ON %s TO PUBLIC', target);
+    END LOOP;
+    PERFORM @extschema@._inbox_run_outside_script(g.statement::cstring) FROM unnest(grants) AS g (statement);
+    PERFORM @extschema@._inbox_warn_of_default_privileges();
+END $$;
